@@ -280,10 +280,10 @@ mod tests {
             serde_json::from_value::<PodTemplateSpec>(template).expect("a template")
         };
         let matched = |template: &PodTemplateSpec| match_revision(&[revision("a", 1)], template);
-        assert!(matches!(
+        std::assert_matches!(
             matched(&stored(json!({"resources": {}, "tty": false, "args": []}))),
             RevisionMatch::Latest(_)
-        ));
+        );
         let as_root = json!({"securityContext": {"runAsUser": 0}});
         assert!(matches!(matched(&stored(as_root)), RevisionMatch::New(2)), "runAsUser 0 is not an empty field");
     }

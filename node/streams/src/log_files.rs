@@ -76,7 +76,7 @@ mod tests {
                 Next::Rotated(next) => file = next,
                 _ if read == "abc" => {
                     fs::rename(&log, at("0.log.11")).expect("renamed");
-                    assert!(matches!(next(&log, &file), Ok(Next::Pending)));
+                    std::assert_matches!(next(&log, &file), Ok(Next::Pending));
                     fs::write(&log, "d").expect("written");
                     // The oldest file is deleted after it was read.
                     fs::remove_file(at("0.log.9")).expect("removed");

@@ -154,15 +154,15 @@ async fn a_credential_warns_expires_and_is_renewed() {
     cluster.clock.jump(80 * DAY);
     assert_eq!(findings(), 1);
     let second = cluster.issue(&renew("dev", false)).await;
-    assert!(matches!(cluster.read(&first).await, (200, warning) if warning.contains("expires at")));
+    std::assert_matches!(cluster.read(&first).await, (200, warning) if warning.contains("expires at"));
     assert_eq!((cluster.read(&second).await, findings()), ((200, String::new()), 0));
     cluster.clock.jump(11 * DAY);
-    assert!(matches!(cluster.read(&first).await, (401, warning) if warning.contains("expired at")));
+    std::assert_matches!(cluster.read(&first).await, (401, warning) if warning.contains("expired at"));
 
     // The revocation is earlier than the token that it ends.
     cluster.clock.jump(-91 * DAY);
     let third = cluster.issue(&renew("dev", true)).await;
-    assert!(matches!(cluster.read(&second).await, (401, warning) if warning.contains("was revoked")));
+    std::assert_matches!(cluster.read(&second).await, (401, warning) if warning.contains("was revoked"));
     assert_eq!(cluster.read(&third).await.0, 200);
 
     for (days, code, text) in [(350, 200, "expires at"), (20, 401, "expired at")] {

@@ -287,7 +287,7 @@ fn several_full_namespaces_cannot_stop_the_updates_of_another() {
     assert_eq!((fits(&unreduced), refused(&unreduced)), (false, 0));
     let reduced = plan(&inputs, &Config::default(), Timestamp::MAX);
     assert_eq!((fits(&reduced), refused(&reduced)), (true, full.len()));
-    assert!(matches!(reduced.table.sites["b:80"].rules[0].action, Action::Forward(_)));
+    std::assert_matches!(reduced.table.sites["b:80"].rules[0].action, Action::Forward(_));
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn plan_beside_another(hosts: &[String], secrets: &[String], are_valid: bool) ->
         .secrets
         .extend(secrets.iter().filter(|_| are_valid).map(|name| (Key::new("a", name), valid.clone())));
     let plan = plan(&inputs, &Config::default(), Timestamp::MAX);
-    assert!(matches!(plan.table.sites["b:80"].rules[0].action, Action::Forward(_)));
+    std::assert_matches!(plan.table.sites["b:80"].rules[0].action, Action::Forward(_));
     plan
 }
 

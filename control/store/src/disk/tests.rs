@@ -133,7 +133,7 @@ fn the_directory_is_locked() {
     let disk = fixture.open().unwrap();
     let error = fixture.refusal().to_string();
     assert!(error.contains(&format!("in use by pid {}", std::process::id())), "{error}");
-    assert!(matches!(offline::repair(&fixture.directory, NOW), Err(OpenError::InUse { .. })));
+    std::assert_matches!(offline::repair(&fixture.directory, NOW), Err(OpenError::InUse { .. }));
     assert_eq!(offline::verify(&fixture.directory).unwrap().damage, None);
     disk.close();
     fixture.contents().unwrap();
@@ -144,8 +144,8 @@ fn a_newer_format_is_refused() {
     let (fixture, _) = Fixture::populated();
     fs::write(fixture.path().join("VERSION"), "99\n").unwrap();
     let before = fixture.files();
-    assert!(matches!(fixture.refusal(), OpenError::Version { found, known: 2, .. } if found == "99"));
-    assert!(matches!(offline::repair(&fixture.directory, NOW), Err(OpenError::Version { .. })));
+    std::assert_matches!(fixture.refusal(), OpenError::Version { found, known: 2, .. } if found == "99");
+    std::assert_matches!(offline::repair(&fixture.directory, NOW), Err(OpenError::Version { .. }));
     assert!(before == fixture.files());
 }
 
@@ -172,7 +172,7 @@ fn an_interrupted_creation_starts_over() {
 fn a_store_that_must_exist_is_not_created() {
     let mut fixture = Fixture::new();
     fixture.directory.must_exist = true;
-    assert!(matches!(fixture.open().err(), Some(OpenError::Missing(_))));
+    std::assert_matches!(fixture.open().err(), Some(OpenError::Missing(_)));
     assert!(fixture.files().is_empty());
 }
 

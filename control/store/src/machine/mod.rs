@@ -276,7 +276,7 @@ mod tests {
         );
         assert_eq!((machine.revision, &machine.keys), (before.revision, &before.keys));
         let applied = apply(&mut machine, txn(vec![Compare::ModRevision(key, 2)], vec![put("a", "2", 0)]));
-        assert!(matches!(applied.0, Ok(Reply::Txn(Outcome::Committed { revision: 3, .. }))));
+        std::assert_matches!(applied.0, Ok(Reply::Txn(Outcome::Committed { revision: 3, .. })));
     }
 
     #[test]

@@ -101,11 +101,11 @@ mod tests {
         let [mut first, mut second, mut third] = [2, 2, 3].map(|term| pending.register(term).unwrap().1);
         apply(2, pending.origin + 1, 2);
         apply(2, pending.origin, 1);
-        assert!(matches!((first.try_recv(), second.try_recv()), (Ok(BatchOutcome::Applied(_)), Err(_))));
+        std::assert_matches!((first.try_recv(), second.try_recv()), (Ok(BatchOutcome::Applied(_)), Err(_)));
         apply(3, 0, 0);
-        assert!(matches!((second.try_recv(), third.try_recv()), (Ok(BatchOutcome::Dropped), Err(_))));
+        std::assert_matches!((second.try_recv(), third.try_recv()), (Ok(BatchOutcome::Dropped), Err(_)));
         assert!(pending.register(2).is_none());
         pending.skipped_to(4);
-        assert!(matches!(third.try_recv(), Ok(BatchOutcome::Unknown)));
+        std::assert_matches!(third.try_recv(), Ok(BatchOutcome::Unknown));
     }
 }

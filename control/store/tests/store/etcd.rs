@@ -316,7 +316,7 @@ async fn a_local_store_is_imported_also_after_a_failed_attempt() {
     assert!(!etcd.ctl(&["get", "/registry/secrets/a"]).await.contains("password"));
     for stale in [1, revision] {
         let txn = Txn { compare: vec![Compare::ModRevision("/registry/absent".into(), stale)], then: vec![] };
-        assert!(matches!(store.transact(txn).await, Ok(Outcome::Conflict { .. })));
+        std::assert_matches!(store.transact(txn).await, Ok(Outcome::Conflict { .. }));
     }
 
     // The state after a crash between the end of the import and the removal of the files.
@@ -388,11 +388,11 @@ async fn foreign_and_missing_data_are_refused() {
     assert!(!etcd.path("other/keys").exists());
     for op in [put("/other", "x"), delete(RECORD)] {
         let result = store.transact(single(op)).await;
-        assert!(matches!(result, Err(StoreError::Refused(_))), "{result:?}");
+        std::assert_matches!(result, Err(StoreError::Refused(_)));
     }
     for bytes in [1_600_000, 3 << 20] {
         let result = store.transact(single(put("/registry/large", &"x".repeat(bytes)))).await;
-        assert!(matches!(result, Err(StoreError::TooLarge(_))), "{result:?}");
+        std::assert_matches!(result, Err(StoreError::TooLarge(_)));
     }
     assert_eq!(etcd.ctl(&["get", "", "--prefix", "-w", "json"]).await, all);
 
@@ -401,7 +401,7 @@ async fn foreign_and_missing_data_are_refused() {
     etcd.ctl(&["del", "--prefix", "/registry/"]).await;
     wait_for_role(&store, |role| matches!(role, Role::Failed(why) if why.contains("deleted from etcd"))).await;
     assert_eq!(contents(&store).len(), 1, "watchers must not see the deletions");
-    assert!(matches!(store.transact(single(put("/registry/a", ""))).await, Err(StoreError::Refused(_))));
+    std::assert_matches!(store.transact(single(put("/registry/a", ""))).await, Err(StoreError::Refused(_)));
 
     etcd.ctl(&["put", RECORD, r#"{"version":2}"#]).await;
     assert_refused(etcd.options("b"), "format version 2").await;

@@ -88,7 +88,7 @@ async fn a_missing_log_is_refused_until_it_is_repaired() {
     files(dir.path(), "log-").iter().for_each(|path| fs::remove_file(path).unwrap());
     let before = files(dir.path(), "");
     let refused = Store::open(options(Location::Disk(directory(dir.path())))).await;
-    assert!(matches!(refused.err(), Some(OpenError::Corrupt(_))));
+    std::assert_matches!(refused.err(), Some(OpenError::Corrupt(_)));
     assert_eq!(files(dir.path(), ""), before);
     let (report, replaced) = offline::repair(&directory(dir.path()), Clock::system().now()).unwrap();
     assert!(replaced.is_some() && report.keys > 100);

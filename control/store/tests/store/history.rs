@@ -41,7 +41,7 @@ async fn history_is_bounded_by_bytes() {
     for _ in 0..100 {
         write(&store, put("a", &"x".repeat(1000))).await;
     }
-    assert!(matches!(store.snapshot_at(50).err(), Some(RevisionError::Compacted { .. })));
+    std::assert_matches!(store.snapshot_at(50).err(), Some(RevisionError::Compacted { .. }));
     assert!(store.snapshot_at(99).is_ok());
 }
 
@@ -150,7 +150,7 @@ async fn a_closed_store_refuses_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     for store in [in_memory().await, on_disk(dir.path()).await] {
         store.close().await;
-        assert!(matches!(store.transact(Txn::default()).await, Err(StoreError::Closed)));
+        std::assert_matches!(store.transact(Txn::default()).await, Err(StoreError::Closed));
     }
 }
 

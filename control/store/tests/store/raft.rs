@@ -185,7 +185,7 @@ async fn an_isolated_leader_fails_requests_and_its_uncommitted_tail_is_discarded
     servers[2].crash().await;
     let lost = Txn { compare: vec![], then: vec![put("lost", "")] };
     let (written, read) = tokio::join!(servers[0].store().transact(lost), servers[0].store().read());
-    assert!(matches!((written, read), (Err(StoreError::Unknown(_)), Err(StoreError::NoQuorum))));
+    std::assert_matches!((written, read), (Err(StoreError::Unknown(_)), Err(StoreError::NoQuorum)));
     servers[0].wait_for(|role| *role == Role::Disconnected).await;
     servers[0].crash().await;
     // Discards what the leader sent meanwhile.

@@ -115,7 +115,7 @@ async fn leases_expire_unless_renewed(a: &Store, b: &Store) {
         tokio::time::sleep(ttl / 10).await;
     }
     assert_eq!(b.keep_alive(abandoned).await.expect("asked"), None);
-    assert!(matches!(b.transact(attach("late", abandoned)).await, Err(StoreError::LeaseNotFound(_))));
+    std::assert_matches!(b.transact(attach("late", abandoned)).await, Err(StoreError::LeaseNotFound(_)));
     assert!(value(b, "renewed").await.is_some());
     b.revoke(renewed).await.expect("revoked");
     assert_eq!(value(a, "renewed").await, None);
@@ -125,8 +125,8 @@ async fn compaction_ends_old_reads(store: &Store) {
     let old = write(store, put(&key("compacted"), "1")).await;
     let new = write(store, put(&key("compacted"), "2")).await;
     store.compact(new).await.expect("compacts");
-    assert!(matches!(store.snapshot_at(old), Err(RevisionError::Compacted { .. })));
-    assert!(matches!(store.watch(key("").into(), old - 1), Err(RevisionError::Compacted { .. })));
+    std::assert_matches!(store.snapshot_at(old), Err(RevisionError::Compacted { .. }));
+    std::assert_matches!(store.watch(key("").into(), old - 1), Err(RevisionError::Compacted { .. }));
     assert!(store.snapshot_at(new).is_ok());
 }
 

@@ -124,7 +124,7 @@ async fn allocations_are_exclusive_and_survive_restarts() {
     let (serving, (devices, looking)) = (plugin(dir.path()), node(dir.path()));
     wait_for_two_devices(&devices).await;
     assert_eq!(devices.allocate(&one, false, |_| false).await, Ok(()));
-    assert!(matches!(devices.allocate(&two, false, |_| false).await, Err(AllocationError::Devices(_))));
+    std::assert_matches!(devices.allocate(&two, false, |_| false).await, Err(AllocationError::Devices(_)));
     assert_eq!(
         devices.allocate(&two, false, |uid| uid == "1").await,
         Err(AllocationError::Transient),
@@ -142,7 +142,7 @@ async fn allocations_are_exclusive_and_survive_restarts() {
     wait_for_two_devices(&devices).await;
     assert_eq!(devices.allocate(&one, false, |_| false).await, Ok(()));
     assert_eq!(devices.run_options("1", "c").await, Ok(RunOptions::default()));
-    assert!(matches!(devices.allocate(&two, false, |_| false).await, Err(AllocationError::Devices(_))));
+    std::assert_matches!(devices.allocate(&two, false, |_| false).await, Err(AllocationError::Devices(_)));
     devices.retain(|uid| uid != "1");
     assert_eq!(devices.allocate(&two, false, |_| false).await, Ok(()));
 }

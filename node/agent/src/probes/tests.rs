@@ -141,7 +141,7 @@ async fn https_skips_certificate_verification() {
     let (port, _requests) = server(response("400 Bad Request", "")).await;
     let target = http::Target { https: true, port, ..target };
     let result = http::run(&target, SECOND).await;
-    assert!(matches!(&result, ProbeResult::Unhealthy(why) if why.contains("tls: ")), "{result:?}");
+    std::assert_matches!(&result, ProbeResult::Unhealthy(why) if why.contains("tls: "));
 }
 
 #[tokio::test]

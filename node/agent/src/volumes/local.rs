@@ -292,7 +292,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("volumes/pv");
         for state in [State::Created, State::Unrecorded] {
-            assert!(matches!(ensure(path.clone(), None, state), Err(DirectoryError::Lost(_))));
+            std::assert_matches!(ensure(path.clone(), None, state), Err(DirectoryError::Lost(_)));
         }
         assert!(prepare(&path, None, false).expect_err("it is missing").ends_with("does not exist"));
         // Left over from a crash during creation.
@@ -318,9 +318,9 @@ mod tests {
         };
         let check = |state| ensure(path.clone(), Some(previous.clone()), state);
         write(&previous, 2);
-        assert!(matches!(check(State::Created), Err(DirectoryError::LeftBehind { .. })));
+        std::assert_matches!(check(State::Created), Err(DirectoryError::LeftBehind { .. }));
         write(&path, 1);
-        assert!(matches!(check(State::Unrecorded), Err(DirectoryError::LeftBehind { .. })));
+        std::assert_matches!(check(State::Unrecorded), Err(DirectoryError::LeftBehind { .. }));
         check(State::Created).expect("only this copy is in use");
         write(&path, 2);
         check(State::Unrecorded).expect("the copy is current");

@@ -244,7 +244,7 @@ async fn a_claim_is_mounted_once_it_is_bound() {
     assert!(shown.contains(&format!("/data <- {} ro", dir.display())), "{shown:?}");
     fs::write(dir.join("kept"), "x").expect("written");
     let stats = pod_volumes.fs_stats().await;
-    assert!(matches!(&stats[..], [(name, disk)] if name == "v" && disk.size >= disk.available), "{stats:?}");
+    std::assert_matches!(&stats[..], [(name, disk)] if name == "v" && disk.size >= disk.available);
     drop(pod_volumes);
     bench.volumes.unmount("u1").await.expect("removed");
     assert_eq!(read(dir.join("kept")), "x");

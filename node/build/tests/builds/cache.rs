@@ -128,7 +128,7 @@ async fn the_least_recently_used_entries_are_removed() {
     let recent = Prune { unused_for: Some(Duration::from_secs(3600)), ..Prune::default() };
     assert_eq!(fixture.builder.prune(recent).await.unwrap(), []);
     let mounts = fixture.builder.prune(Prune { kind: Some(CacheKind::Mount), ..Prune::default() }).await.unwrap();
-    assert!(matches!(&mounts[..], [mount] if mount.size > 100_000), "{mounts:?}");
+    std::assert_matches!(&mounts[..], [mount] if mount.size > 100_000);
 
     let blobs = || std::fs::read_dir(fixture.dir.path().join("images/blobs/sha256")).unwrap().count();
     let before = blobs();

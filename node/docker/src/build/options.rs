@@ -196,7 +196,7 @@ mod tests {
             request.ulimits.iter().map(|limit| (limit.soft, limit.hard)).collect::<Vec<_>>(),
             [(1, 2), (-1, -1)]
         );
-        assert!(matches!(request.contexts["alpine:3"], NamedContext::Image(_)));
+        std::assert_matches!(request.contexts["alpine:3"], NamedContext::Image(_));
     }
 
     #[test]

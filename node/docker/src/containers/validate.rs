@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn the_cgroup_parent_of_buildx_causes_a_warning() {
         let warnings = host_config(&mut from_value(json!({"CgroupParent": "/docker/buildx"})).unwrap(), true).unwrap();
-        assert!(matches!(&warnings[..], [warning] if warning.contains("/docker/buildx is not used")), "{warnings:?}");
+        std::assert_matches!(&warnings[..], [warning] if warning.contains("/docker/buildx is not used"));
     }
 
     #[test]

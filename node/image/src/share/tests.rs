@@ -138,7 +138,7 @@ async fn a_replaced_copy_is_still_served_by_digest() {
     a.add(&config("two"), Source::Import);
     b.outcome(&[&a]).await;
     assert!(b.store.catalog.shared_names().unwrap().iter().any(|shared| shared.name == by_digest));
-    assert!(matches!(c.pull(&by_digest, &[&b]).await.unwrap(), PeerPull::Copied(image, _) if image.id == one));
+    std::assert_matches!(c.pull(&by_digest, &[&b]).await.unwrap(), PeerPull::Copied(image, _) if image.id == one);
 }
 
 #[tokio::test]
@@ -262,7 +262,7 @@ async fn an_image_can_be_pinned_by_its_index() {
     for document in [index, manifest] {
         let name = reference().with_digest(document["digest"].as_str().unwrap());
         for (node, source) in [(&b, &a), (&c, &b)] {
-            assert!(matches!(node.pull(&name, &[source]).await.unwrap(), PeerPull::Copied(..)));
+            std::assert_matches!(node.pull(&name, &[source]).await.unwrap(), PeerPull::Copied(..));
             node.store.remover.sweep().unwrap();
             assert_eq!(node.store.catalog.find(&name).unwrap().unwrap().id, id);
         }

@@ -59,7 +59,7 @@ async fn a_client_stays_at_its_endpoint_while_that_exists() {
     endpoints.retain(|endpoint| endpoint.port() != port);
     proxy.table.endpoints.insert("web".into(), Arc::new(endpoints));
     proxy.send_table();
-    assert!(matches!(get(&proxy, "/app", cookie).await, (other, Some(_)) if other != port));
+    std::assert_matches!(get(&proxy, "/app", cookie).await, (other, Some(_)) if other != port);
 }
 
 #[tokio::test]

@@ -72,7 +72,7 @@ async fn lines_that_were_rotated_away_are_reported() {
     fs::write(node.path("web", "next"), entry(1, "stdout F new")).unwrap();
     fs::remove_file(node.path("web", "0.log")).unwrap();
     fs::hard_link(node.path("web", "next"), node.path("web", "0.log.7")).unwrap();
-    assert!(matches!(response.next().await, Record::Error { error } if error.message.contains("rotated away")));
+    std::assert_matches!(response.next().await, Record::Error { error } if error.message.contains("rotated away"));
     assert_eq!(response.text().await, "new");
 }
 
@@ -84,7 +84,7 @@ async fn requests_are_limited_and_end_with_their_client() {
         responses.push(node.start(follow()).await);
     }
     let start = || node.searcher.start(Arc::clone(&node.catalog), follow());
-    assert!(matches!(start().await, Err(Refusal::Busy(_))));
+    std::assert_matches!(start().await, Err(Refusal::Busy(_)));
     responses.clear();
     let freed = async {
         while start().await.is_err() {

@@ -166,7 +166,7 @@ mod tests {
         "#]]
         .assert_eq(&rows.concat());
         assert_eq!(paths(Overlay::Wireguard, cluster(), 3, &["0".into()])[4], Path::Relayed("1".into()));
-        assert!(matches!(paths(Overlay::Vxlan, cluster(), 3, &[])[0], Path::Missing(_)));
+        std::assert_matches!(paths(Overlay::Vxlan, cluster(), 3, &[])[0], Path::Missing(_));
     }
 
     #[test]
@@ -186,13 +186,13 @@ mod tests {
             [Internal(192.0.2.0), Internal(fd00::1), Internal(fd00::2)]
         "#]]
         .assert_eq(&rows.concat());
-        assert!(matches!(paths(Overlay::Vxlan, cluster(), 2, &[])[..], [_, Path::Missing(_), Path::Internal(_)]));
+        std::assert_matches!(paths(Overlay::Vxlan, cluster(), 2, &[])[..], [_, Path::Missing(_), Path::Internal(_)]);
     }
 
     #[test]
     fn a_copied_key_does_not_take_over_the_traffic_of_its_owner() {
         let mut peers = cluster();
         peers[2].key = peers[1].key;
-        assert!(matches!(paths(Overlay::Wireguard, peers, 0, &[])[..2], [Path::Internal(_), Path::Missing(_)]));
+        std::assert_matches!(paths(Overlay::Wireguard, peers, 0, &[])[..2], [Path::Internal(_), Path::Missing(_)]);
     }
 }

@@ -48,7 +48,7 @@ fn corruption_before_the_tail_is_an_error() {
                 assert!(ends.iter().any(|end| (end - 7..*end).contains(&offset)), "only padding may change: {offset}");
                 assert_eq!(report.keys, 3);
             } else {
-                assert!(matches!(copy.refusal(), OpenError::Corrupt(damage) if damage.path == copy.segment(1)));
+                std::assert_matches!(copy.refusal(), OpenError::Corrupt(damage) if damage.path == copy.segment(1));
                 assert_eq!(report.keys, ends.iter().filter(|end| offset >= **end).count(), "flip at {offset}");
             }
         }
@@ -110,7 +110,7 @@ fn redundant_damage_is_reported_and_heals() {
         edit(&path, |bytes| bytes[20] ^= 1);
         let (report, replaced) = offline::repair(&copy.directory, NOW).unwrap();
         assert!(replaced.is_none() && report.damage.is_none());
-        assert!(matches!(&report.redundant[..], [damage] if damage.path == path), "{report:?}");
+        std::assert_matches!(&report.redundant[..], [damage] if damage.path == path);
         assert_eq!(offline::verify(&copy.directory).unwrap().redundant, []);
         assert_eq!(copy.contents().unwrap(), expected);
     }
@@ -151,7 +151,7 @@ fn a_store_without_its_log_does_not_start_on_old_state() {
         .unwrap()
         .into_iter()
         .for_each(|number| fs::remove_file(fixture.segment(number)).unwrap());
-    assert!(matches!(fixture.refusal(), OpenError::Corrupt(damage) if damage.what == "is missing"));
+    std::assert_matches!(fixture.refusal(), OpenError::Corrupt(damage) if damage.what == "is missing");
     let (report, _) = offline::repair(&fixture.directory, NOW).unwrap();
     assert!((1..expected.len()).contains(&report.keys));
     assert_eq!(fixture.contents().unwrap().len(), report.keys);
@@ -164,22 +164,22 @@ fn a_store_without_checkpoints_needs_a_snapshot() {
     for number in CHECKPOINTS.list(fixture.path()).unwrap() {
         edit(&CHECKPOINTS.path(fixture.path(), number), |bytes| bytes[30] ^= 1);
     }
-    assert!(matches!(fixture.refusal(), OpenError::Unrecoverable(_)));
-    assert!(matches!(offline::repair(&fixture.directory, NOW), Err(OpenError::Unrecoverable(_))));
+    std::assert_matches!(fixture.refusal(), OpenError::Unrecoverable(_));
+    std::assert_matches!(offline::repair(&fixture.directory, NOW), Err(OpenError::Unrecoverable(_)));
     // The second restore has an earlier clock.
     let first = offline::restore(&fixture.directory, &backup, NOW).unwrap();
     let second = offline::restore(&fixture.directory, &backup, Timestamp::UNIX_EPOCH).unwrap();
     assert!(backup.revision() < first.revision && first.revision < second.revision);
     assert_eq!(fixture.contents().unwrap(), expected);
     std::fs::write(fixture.path().join("VERSION"), "3\n").unwrap();
-    assert!(matches!(offline::restore(&fixture.directory, &backup, NOW), Err(OpenError::Version { .. })));
+    std::assert_matches!(offline::restore(&fixture.directory, &backup, NOW), Err(OpenError::Version { .. }));
 }
 
 #[test]
 fn data_without_manifest_and_version_is_not_taken_for_an_empty_directory() {
     for (fixture, count) in [(Fixture::populated().0, 48), (three_frames().0, 3)] {
         ["VERSION", manifest::FILE].iter().for_each(|name| fs::remove_file(fixture.path().join(name)).unwrap());
-        assert!(matches!(fixture.refusal(), OpenError::Corrupt(_)));
+        std::assert_matches!(fixture.refusal(), OpenError::Corrupt(_));
         offline::repair(&fixture.directory, NOW).unwrap();
         assert_eq!(fixture.contents().unwrap().len(), count);
     }
@@ -192,7 +192,7 @@ fn an_outdated_manifest_is_detected() {
     let outdated = fs::read(&path).unwrap();
     fill(&mut fixture.open().unwrap(), "later", 12, &mut expected);
     fs::write(&path, outdated).unwrap();
-    assert!(matches!(fixture.refusal(), OpenError::Corrupt(damage) if damage.path == path));
+    std::assert_matches!(fixture.refusal(), OpenError::Corrupt(damage) if damage.path == path);
     offline::repair(&fixture.directory, NOW).unwrap();
     assert_eq!(fixture.contents().unwrap(), expected);
 }
@@ -221,7 +221,7 @@ fn damage_at_the_end_of_a_segment_loses_data_only_if_it_hits_a_frame() {
     drop(disk);
     for hit in [fixture.copy(), with_empty_segment] {
         edit(&hit.segment(1), |bytes| bytes[end - 20] ^= 1);
-        assert!(matches!(hit.refusal(), OpenError::Corrupt(damage) if damage.path == hit.segment(1)));
+        std::assert_matches!(hit.refusal(), OpenError::Corrupt(damage) if damage.path == hit.segment(1));
     }
     edit(&fixture.segment(1), |bytes| bytes[end + 20] ^= 1);
     assert_eq!(offline::verify(&fixture.directory).unwrap().redundant.len(), 1);

@@ -24,11 +24,11 @@ fn a_missing_or_wrong_key_file_is_refused() {
             keys.inspect(|keys| fs::write(&copy.directory.key_file, keys).unwrap());
             let (error, before) = (copy.refusal(), copy.files());
             assert!(matches!(error, OpenError::Key { .. }) && error.to_string().contains(why), "{error}");
-            assert!(matches!(offline::repair(&copy.directory, NOW), Err(OpenError::Key { .. })));
+            std::assert_matches!(offline::repair(&copy.directory, NOW), Err(OpenError::Key { .. }));
             assert!(before == copy.files());
         }
         fs::write(&fixture.directory.key_file, r#"{"version": 2}"#).unwrap();
-        assert!(matches!(fixture.refusal(), OpenError::Version { .. }));
+        std::assert_matches!(fixture.refusal(), OpenError::Version { .. });
     }
 }
 
@@ -61,6 +61,6 @@ fn rotation_can_be_interrupted_and_ends_with_only_the_new_key() {
         (fs::read(&old.directory.key_file).unwrap(), fs::read(&fixture.directory.key_file).unwrap());
     for (fixture, keys) in [(&old, new_keys), (&fixture, old_keys)] {
         fs::write(&fixture.directory.key_file, keys).unwrap();
-        assert!(matches!(fixture.refusal(), OpenError::Key { .. }));
+        std::assert_matches!(fixture.refusal(), OpenError::Key { .. });
     }
 }

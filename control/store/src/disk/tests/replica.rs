@@ -115,7 +115,7 @@ fn a_damaged_replica_is_not_repaired_but_can_be_recovered() {
     drop(disk);
     edit(&fixture.segment(1), |bytes| bytes[offset + 20] ^= 1);
     let before = fixture.files();
-    assert!(matches!(offline::repair(&fixture.directory, NOW), Err(OpenError::Refused(_))));
+    std::assert_matches!(offline::repair(&fixture.directory, NOW), Err(OpenError::Refused(_)));
     assert!(before == fixture.files());
     offline::recover(&fixture.directory, NOW).unwrap();
     assert!(!offline::verify(&fixture.directory).unwrap().has_peers);

@@ -294,8 +294,8 @@ mod tests {
                 &View { object: &workload.object, pods, slices: Vec::new(), is_update: true, awaits_quota: false, now },
             )
         };
-        assert!(matches!(after(70), Progress::Starting(_)));
-        assert!(matches!(after(71), Progress::Failed(failure) if failure.reason.contains("delete node node-3")));
+        std::assert_matches!(after(70), Progress::Starting(_));
+        std::assert_matches!(after(71), Progress::Failed(failure) if failure.reason.contains("delete node node-3"));
     }
 
     #[test]
