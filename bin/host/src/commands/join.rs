@@ -1,7 +1,6 @@
 //! `corten join`.
 
 use std::io::Read;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -71,7 +70,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let mut flags = arguments.flags.clone();
     flags.0.extend(layers.detected.0);
     // A new program image, so that the token is not in the arguments of the long-running process.
-    Err(daemon::command().arg("up").args(flags.arguments()).exec()).context("cannot start corten")
+    Err(daemon::exec(daemon::command().arg("up").args(flags.arguments()))).context("cannot start corten")
 }
 
 impl Arguments {

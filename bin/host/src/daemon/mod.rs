@@ -22,7 +22,7 @@ use crate::{
     address, checks, cluster_files, descriptors, logging, mounts, network_namespace, orphans, preflight, remove,
     systemd,
 };
-pub(crate) use process::{Mode, Resume, command};
+pub(crate) use process::{Mode, Resume, command, exec};
 
 /// A healthy node is Ready long before this.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,12 +1,16 @@
 //! Starting the cluster process from this executable.
 
-use std::ffi::OsString;
+use std::collections::BTreeMap;
+use std::ffi::{CString, OsStr, OsString};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corten_upgrade::Installation;
 
+const NAME: &str = "corten";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 /// Searched after the inherited `PATH`, which lacks the sbin directories under cron and plain `su`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -61,14 +65,40 @@ pub(super) fn trial(data_dir: &Path, mode: Mode) -> Command {
 
 /// Replaces this process with one that has the same options. Returns only on failure.
 pub(super) fn restart(data_dir: &Path, mode: Mode) -> anyhow::Error {
-    let mut command =
+    let command =
         if mode.is_trial() { trial(data_dir, mode) } else { resume(command(), "--resume=serve", data_dir, mode) };
-    anyhow::Error::new(command.exec()).context("cannot restart")
+    anyhow::Error::new(exec(&command)).context("cannot restart")
+}
+
+/// Replaces this process with the program, arguments and variables of `command`. Returns only on failure.
+///
+/// [`CommandExt::exec`] first restores the default action of SIGPIPE. Other threads run until the kernel replaces the
+/// process, and one that wrote to a closed connection in that time would kill it without a message.
+#[expect(unsafe_code, reason = "the standard library has no exec that leaves SIGPIPE ignored")]
+pub(crate) fn exec(command: &Command) -> io::Error {
+    let mut variables: BTreeMap<OsString, OsString> = std::env::vars_os().collect();
+    variables.extend(command.get_envs().filter_map(|(name, value)| Some((name.into(), value?.into()))));
+    let variables = variables.iter().map(|(name, value)| CString::new([name.as_bytes(), value.as_bytes()].join(&b'=')));
+    let arguments = [OsStr::new(NAME)].into_iter().chain(command.get_args()).map(|word| CString::new(word.as_bytes()));
+    let (Ok(program), Ok(arguments), Ok(variables)) = (
+        CString::new(command.get_program().as_bytes()),
+        arguments.collect::<Result<Vec<_>, _>>(),
+        variables.collect::<Result<Vec<_>, _>>(),
+    ) else {
+        return io::ErrorKind::InvalidInput.into();
+    };
+    let pointers = |words: &[CString]| -> Vec<*const libc::c_char> {
+        words.iter().map(|word| word.as_ptr()).chain([std::ptr::null()]).collect()
+    };
+    let (argv, envp) = (pointers(&arguments), pointers(&variables));
+    // SAFETY: both arrays end with a null pointer, and all the strings outlive the call.
+    unsafe { libc::execve(program.as_ptr(), argv.as_ptr(), envp.as_ptr()) };
+    io::Error::last_os_error()
 }
 
 fn command_for(program: &Path) -> Command {
     let mut command = Command::new(program);
-    command.arg0("corten").env("PATH", search_path());
+    command.arg0(NAME).env("PATH", search_path());
     command
 }
 
@@ -86,4 +116,22 @@ fn search_path() -> OsString {
         }
     }
     std::env::join_paths(directories).unwrap_or(inherited)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs itself as a child process, which replaces itself with a shell.
+    #[test]
+    fn sigpipe_stays_ignored_during_a_restart() {
+        const CHILD: &str = "CORTEN_TEST_RESTART";
+        if std::env::var_os(CHILD).is_some() {
+            let script = format!(r#"kill -PIPE $$; echo "$0 has ${CHILD} and $ADDED""#);
+            panic!("{}", exec(Command::new("/bin/sh").args(["-c", &script]).env("ADDED", "b=c")));
+        }
+        let mut child = Command::new(THIS_PROGRAM);
+        let output = child.arg("sigpipe_stays_ignored_during_a_restart").env(CHILD, "a").output().expect("started");
+        assert!(output.status.success() && output.stdout.ends_with(b"corten has a and b=c\n"), "{output:?}");
+    }
 }
