@@ -37,7 +37,7 @@ pub(crate) fn start(host: &Host, volume: &str, setup: &Setup) -> io::Result<u32>
 }
 
 pub(crate) fn is_running(run_dir: &Path, volume: &str) -> bool {
-    File::open(path(run_dir, volume)).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    File::open(path(run_dir, volume)).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Ends the relay, and with it the connection.
