@@ -2,14 +2,15 @@
 //!
 //! Both directories are locked. The pid file in the run directory identifies the process; the lock file in the data
 //! directory excludes a second process with a different run directory. A running process never removes either file, so
-//! a lock always refers to the same inode.
+//! a lock always refers to the same inode. Owners lock exclusively. A command that only asks whether there is an owner
+//! takes a shared lock for a moment, so nobody mistakes it for one.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use corten_config::Settings;
@@ -25,6 +26,18 @@ const LOCK_FILE: &str = "corten.lock";
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that the process gets to exit after each signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time allowed for other processes to finish testing a lock.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Another process holds a lock.
+#[derive(Debug)]
+pub(crate) struct InUse;
+
+impl std::fmt::Display for InUse {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("stop it first (`corten down`), or choose another directory")
+    }
+}
 
 /// Exclusive lock on a cluster's data and run directories, released on drop.
 pub(crate) struct Lock {
@@ -48,6 +61,12 @@ impl DataLock {
     /// Locks the data directory. The error names the current holder.
     pub(crate) fn acquire(settings: &Settings) -> anyhow::Result<Self> {
         Ok(Self { _file: lock("--data-dir", &settings.paths.data_dir, LOCK_FILE)? })
+    }
+
+    /// Waits until the holder has released the data directory.
+    pub(crate) fn wait_for_release(settings: &Settings) -> anyhow::Result<()> {
+        let path = settings.paths.data_dir.join(LOCK_FILE);
+        File::open(&path).and_then(|file| file.lock_shared()).with_context(|| format!("cannot lock {}", path.display()))
     }
 
     /// Also locks the run directory.
@@ -81,10 +100,18 @@ fn open(path: &Path) -> std::io::Result<File> {
 
 fn try_lock(path: &Path) -> anyhow::Result<File> {
     let file = open(path).with_context(|| format!("cannot open {}", path.display()))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => bail!("stop it first (`corten down`), or choose another directory"),
-        Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
+    let started = Instant::now();
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) if started.elapsed() < PROBE_TIMEOUT && !has_owner(&file) => {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            Err(TryLockError::WouldBlock) => bail!(InUse),
+            Err(TryLockError::Error(error)) => {
+                return Err(error).with_context(|| format!("cannot lock {}", path.display()));
+            }
+        }
     }
 }
 
@@ -121,7 +148,7 @@ pub(crate) fn find(run_dir: &Path) -> anyhow::Result<Option<ClusterProcess>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("cannot open {}", path.display())),
     };
-    if is_unlocked(&file) {
+    if !has_owner(&file) {
         return Ok(None);
     }
     let mut text = String::new();
@@ -136,14 +163,14 @@ pub(crate) fn find(run_dir: &Path) -> anyhow::Result<Option<ClusterProcess>> {
         return Ok(None);
     }
     // Check the lock again after opening the pidfd, to rule out PID reuse.
-    if is_unlocked(&file) {
+    if !has_owner(&file) {
         return Ok(None);
     }
     Ok(Some(running))
 }
 
-fn is_unlocked(file: &File) -> bool {
-    file.try_lock().is_ok_and(|()| file.unlock().is_ok())
+fn has_owner(file: &File) -> bool {
+    !file.try_lock_shared().is_ok_and(|()| file.unlock().is_ok())
 }
 
 /// Whether `/proc/PID/stat` and `/proc/PID/status` show that the main thread has exited or is exiting, or that SIGKILL
@@ -169,7 +196,7 @@ impl ClusterProcess {
 
     /// False if the process keeps running while this data directory is unlocked.
     pub(crate) fn uses_data_dir(&self, data_dir: &Path) -> bool {
-        !File::open(data_dir.join(LOCK_FILE)).is_ok_and(|file| is_unlocked(&file))
+        File::open(data_dir.join(LOCK_FILE)).ok().is_none_or(|file| has_owner(&file))
             || self.wait_for_exit(EXIT_TIMEOUT).unwrap_or(false)
     }
 
@@ -253,9 +280,26 @@ mod tests {
         let held = Lock::acquire(&settings).expect("taken");
         let pid = i32::try_from(std::process::id()).expect("a pid");
         assert_eq!(find(dir.path()).expect("looked").map(|running| running.pid), Some(pid));
-        let error = Lock::acquire(&settings).err().map(|error| format!("{error:#}")).unwrap_or_default();
-        assert!(error.contains(&format!("is in use by process {pid}: stop it first")), "{error}");
+        let error = Lock::acquire(&settings).err().expect("refused");
+        assert!(format!("{error:#}").contains(&format!("is in use by process {pid}: stop it first")), "{error:#}");
+        assert!(error.is::<InUse>());
         drop(held);
         assert!(find(dir.path()).expect("looked").is_none());
+    }
+
+    #[test]
+    fn a_command_that_looks_for_the_cluster_neither_seems_to_be_it_nor_prevents_its_start() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let settings = Settings::with_dirs(dir.path(), dir.path());
+        // As after a restart, the pid file names a live process.
+        drop(Lock::acquire(&settings).expect("taken"));
+        let probe = File::open(dir.path().join(PID_FILE)).expect("opened");
+        probe.lock_shared().expect("locked");
+        assert!(find(dir.path()).expect("looked").is_none());
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(100));
+            drop(probe);
+        });
+        Lock::acquire(&settings).expect("taken once the command has looked");
     }
 }

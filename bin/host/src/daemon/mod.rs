@@ -13,7 +13,7 @@ use corten_base::Clock;
 use corten_config::{Configuration, Settings, files, formats};
 
 use crate::cluster::Cluster;
-use crate::instance::{self, DataLock};
+use crate::instance::{self, DataLock, InUse};
 use crate::layers::Layers;
 use crate::listeners::Listeners;
 use crate::report::{self, Report};
@@ -47,7 +47,16 @@ pub(crate) fn run(layers: &Layers, mode: Mode) -> anyhow::Result<()> {
     formats::check(&settings.paths.data_dir)?;
     let (listeners, _claim) = reserve(layers, &config, mode.resume.is_some())?;
     preflight::create_data_dir(settings)?;
-    let lock = DataLock::acquire(settings)?;
+    let lock = match DataLock::acquire(settings) {
+        // A restart releases the lock for a moment, in which a command such as `snapshot save` can take it. That command
+        // may change the settings, so the process starts again afterwards.
+        Err(error) if mode.is_restart() && error.is::<InUse>() => {
+            eprintln!("warning: {error}; the restart continues when it is released");
+            DataLock::wait_for_release(settings)?;
+            return Err(process::restart(&settings.paths.data_dir, mode));
+        }
+        lock => lock?,
+    };
     layers.check_node_name(settings)?;
     let before = orphans::check_pod_locations(settings)?;
     preflight::create_run_dir(settings)?;

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use corten_testkit::eventually;
 use serde_json::json;
 
-use super::{after, assert_contains, check, corten, start_pod, wait_for};
+use super::{TIMEOUT, after, assert_contains, check, corten, start_pod, wait_for};
 
 #[test]
 fn identity_and_locations_survive_omitted_flags() {
@@ -50,6 +51,26 @@ fn the_file_configures_every_command_and_the_hostname_may_change() {
         after(sandbox, "echo second >/proc/sys/kernel/hostname", corten(sandbox, &["up", "--max-pods=18"])).run()?;
         wait_for(sandbox, "nodes", ".items[*].metadata.name", "first")?;
         wait_for(sandbox, "node/first", ".status.capacity.pods", "18")
+    });
+}
+
+#[test]
+fn a_restart_waits_for_a_command_that_has_taken_the_data_directory() {
+    check(|sandbox| {
+        sandbox.start()?;
+        let (pid, lock) = (sandbox.pid()?, fs::File::open(sandbox.data_dir().join("corten.lock"))?);
+        // The kernel passes the lock to this thread when the process replaces itself.
+        let taken = std::thread::spawn(move || lock.lock().map(|()| lock));
+        let set = corten(sandbox, &["config", "set", "disable-controllers", "service"]);
+        let _set = sandbox.in_background(&set, &sandbox.dir().join("set.log"))?;
+        eventually("the restart waits", TIMEOUT, || {
+            anyhow::ensure!(sandbox.log().contains("the restart continues when it is released"), "it has not said so");
+            Ok(())
+        })?;
+        drop(taken.join().expect("no panic")?);
+        wait_for(sandbox, "node/node-1", ".metadata.name", "node-1")?;
+        assert_eq!(sandbox.pid()?, pid);
+        Ok(())
     });
 }
 
