@@ -10,7 +10,8 @@ use std::process::{Command, ExitCode};
 use std::{env, fs};
 
 fn main() -> ExitCode {
-    for path in ["../shim/src", "../shim/Cargo.toml", "../spec/src", "../spec/Cargo.toml"] {
+    let shared = "../../core/base/src/mountinfo.rs";
+    for path in ["../shim/src", "../shim/Cargo.toml", "../spec/src", "../spec/Cargo.toml", shared] {
         println!("cargo::rerun-if-changed={path}");
     }
     println!("cargo::rerun-if-env-changed=CORTEN_SHIM");

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use corten_base::unescape_mount;
+use corten_base::mountinfo::{self, Mount};
 use rustix::fs::CWD;
 use rustix::mount::{
     MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_change, move_mount, open_tree, unmount,
@@ -13,9 +13,9 @@ use rustix::mount::{
 /// Makes `dir` a shared mount, so that mounts below it propagate between the host and containers that request it. With
 /// systemd all mounts are already shared; otherwise the directory is bind-mounted onto itself.
 pub(crate) fn make_shared(dir: &Path) -> anyhow::Result<()> {
-    let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
+    let table = mountinfo::read().context("cannot read the mounts")?;
     let dir = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
-    if is_shared(&table, &dir) {
+    if mountinfo::containing(&table, &dir).is_some_and(|mount| mount.is_shared) {
         return Ok(());
     }
     let failed = || format!("cannot share the mounts below {}", dir.display());
@@ -32,53 +32,23 @@ pub(crate) fn make_shared(dir: &Path) -> anyhow::Result<()> {
 /// Undoes [`make_shared`]. A separate file system mounted there is left alone.
 pub(crate) fn undo_make_shared(dir: &Path) -> anyhow::Result<()> {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
+    let table = mountinfo::read().context("cannot read the mounts")?;
     let Ok(dir) = dir.canonicalize() else { return Ok(()) };
-    let is_mount = parse(&table).any(|mount| mount.path == dir);
+    let is_mount = table.iter().any(|mount| mount.target == dir);
     if is_mount && device(&dir) == dir.parent().and_then(device) {
         unmount(&dir, UnmountFlags::DETACH).with_context(|| format!("cannot unmount {}", dir.display()))?;
     }
     Ok(())
 }
 
-/// A line of `/proc/self/mountinfo`.
-pub(crate) struct Mount<'a> {
-    pub(crate) path: PathBuf,
-    pub(crate) file_system: &'a str,
-    pub(crate) super_options: &'a str,
-    shared: bool,
-}
-
-pub(crate) fn parse(table: &str) -> impl Iterator<Item = Mount<'_>> {
-    table.lines().filter_map(|line| {
-        let (mount, superblock) = line.split_once(" - ").unwrap_or((line, ""));
-        let (mut mount, mut superblock) = (mount.split(' '), superblock.split(' '));
-        Some(Mount {
-            path: unescape_mount(mount.nth(4)?),
-            shared: mount.any(|tag| tag.starts_with("shared:")),
-            file_system: superblock.next()?,
-            super_options: superblock.nth(1).unwrap_or_default(),
-        })
-    })
-}
-
-/// Returns the mount that contains a canonical path. Of several on one mount point, the last one wins.
-pub(crate) fn containing<'a>(table: &'a str, path: &Path) -> Option<Mount<'a>> {
-    parse(table).filter(|mount| path.starts_with(&mount.path)).max_by_key(|mount| mount.path.components().count())
-}
-
-fn is_shared(table: &str, path: &Path) -> bool {
-    containing(table, path).is_some_and(|mount| mount.shared)
-}
-
 /// Unmounts everything strictly below these directories, newest first. Mounts at and below `keep` stay; returns
 /// whether there are any.
 pub(crate) fn unmount_below(dirs: &[PathBuf], keep: Option<&Path>) -> anyhow::Result<bool> {
-    let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
+    let table = mountinfo::read().context("cannot read the mounts")?;
     let dirs: Vec<PathBuf> = dirs.iter().filter_map(|dir| dir.canonicalize().ok()).collect();
     let keep = keep.and_then(|dir| dir.canonicalize().ok());
     let is_kept = |path: &PathBuf| keep.as_ref().is_some_and(|dir| path.starts_with(dir));
-    let (kept, others): (Vec<_>, Vec<_>) = mounts_below(&table, &dirs).into_iter().partition(is_kept);
+    let (kept, others): (Vec<_>, Vec<_>) = mounts_below(table, &dirs).into_iter().partition(is_kept);
     for mount_point in others {
         unmount(&mount_point, UnmountFlags::DETACH)
             .with_context(|| format!("cannot unmount {}", mount_point.display()))?;
@@ -88,32 +58,18 @@ pub(crate) fn unmount_below(dirs: &[PathBuf], keep: Option<&Path>) -> anyhow::Re
 
 /// Returns the mount points strictly below a directory.
 pub(crate) fn list_below(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    Ok(mounts_below(&std::fs::read_to_string("/proc/self/mountinfo")?, &[dir.canonicalize()?]))
+    Ok(mounts_below(mountinfo::read()?, &[dir.canonicalize()?]))
 }
 
-fn mounts_below(table: &str, dirs: &[PathBuf]) -> Vec<PathBuf> {
-    let mount_points = parse(table).map(|mount| mount.path);
+fn mounts_below(table: Vec<Mount>, dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let mount_points = table.into_iter().rev().map(|mount| mount.target);
     let is_below = |mount_point: &Path| dirs.iter().any(|dir| mount_point != dir && mount_point.starts_with(dir));
-    let mut found: Vec<PathBuf> = mount_points.filter(|mount_point| is_below(mount_point)).collect();
-    found.reverse();
-    found
+    mount_points.filter(|mount_point| is_below(mount_point)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn propagation_comes_from_the_nearest_mount() {
-        let table = "\
-21 1 0:20 / / rw shared:1 - ext4 /dev/x rw
-22 21 0:21 / /data rw - ext4 /dev/y rw
-23 22 0:21 /own /data/own rw shared:7 master:2 - ext4 /dev/y rw
-";
-        for (path, shared) in [("/etc", true), ("/data", false), ("/data/other", false), ("/data/own/pods", true)] {
-            assert_eq!(is_shared(table, Path::new(path)), shared, "{path}");
-        }
-    }
 
     #[test]
     fn existing_mounts_can_be_unmounted_after_sharing() {
@@ -146,7 +102,7 @@ mod tests {
 24 23 0:23 / /data/pods/a\\040b/c rw - tmpfs tmpfs rw
 25 21 0:24 / /data2 rw - tmpfs tmpfs rw
 ";
-        let found = mounts_below(table, &[PathBuf::from("/data")]);
+        let found = mounts_below(mountinfo::parse(table.as_bytes()), &[PathBuf::from("/data")]);
         assert_eq!(found, [PathBuf::from("/data/pods/a b/c"), PathBuf::from("/data/pods/a b")]);
     }
 }

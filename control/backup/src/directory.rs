@@ -32,16 +32,14 @@ impl Directory {
         ensure!(!is_special, "it exists and is not a regular file: choose another name");
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path).context("cannot create its directory")?;
         self.remove_abandoned_files();
-        let temporary = self.path.join(temporary_name());
-        let mut file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&temporary)?;
-        // Marks the file as in use. On a file system without locks, abandoned files stay.
-        let _ = file.try_lock();
-        let saved = self.fill(&mut file, content, verify).and_then(|size| {
-            fs::rename(&temporary, &path)?;
-            corten_base::sync_dir(&self.path)?;
-            Ok(size)
-        });
-        saved.inspect_err(|_| drop(fs::remove_file(&temporary)))
+        let (size, _locked) = corten_base::replace_via(&self.path.join(temporary_name()), &path, |temporary| {
+            let mut file = File::options().read(true).write(true).create_new(true).mode(0o600).open(temporary)?;
+            // Marks the file as in use. On a file system without locks, abandoned files stay.
+            let _ = file.try_lock();
+            self.fill(&mut file, content, verify).map(|size| (size, file))
+        })?;
+        corten_base::sync_dir(&self.path)?;
+        Ok(size)
     }
 
     pub(crate) fn read(&self, name: &str) -> anyhow::Result<Box<dyn Read>> {

@@ -153,14 +153,13 @@ fn write(root: &Path, name: &str, parts: &[Bytes]) -> anyhow::Result<()> {
     }
     let parent = path.parent().unwrap_or(root);
     create_dir(parent)?;
-    let written = File::options().write(true).create_new(true).mode(0o600).open(&temporary).and_then(|file| {
+    corten_base::replace_via(&temporary, &path, |temporary| {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(temporary)?;
         let mut output = io::BufWriter::with_capacity(256 << 10, &file);
         parts.iter().try_for_each(|part| output.write_all(part))?;
         output.flush()?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)
-    });
-    written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        file.sync_all()
+    })?;
     Ok(corten_base::sync_dir(parent)?)
 }
 

@@ -1,4 +1,4 @@
-//! Atomic, durable replacement of state files.
+//! Atomic replacement of files.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -12,19 +12,35 @@ pub fn write_atomic(path: &Path, content: impl Read, mode: u32) -> io::Result<()
 
 /// Like [`write_atomic`], with a temporary file on the same file system that no other writer uses.
 pub fn write_atomic_via(temporary: &Path, path: &Path, mut content: impl Read, mode: u32) -> io::Result<()> {
-    // A leftover may have a wider mode.
-    let _ = fs::remove_file(temporary);
     let mut options = File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
     #[cfg(windows)]
     let _ = mode;
-    let mut file = options.write(true).create_new(true).open(temporary)?;
-    io::copy(&mut content, &mut file)
-        .and_then(|_| file.sync_all())
-        .and_then(|()| fs::rename(temporary, path))
-        .inspect_err(|_| drop(fs::remove_file(temporary)))?;
+    replace_via(temporary, path, |temporary| {
+        let mut file = options.write(true).create_new(true).open(temporary)?;
+        io::copy(&mut content, &mut file).and_then(|_| file.sync_all())
+    })?;
     path.parent().map_or(Ok(()), sync_dir)
+}
+
+/// Like [`write_atomic`], but does not wait for the disk, so a power failure can damage the file. It is for state that
+/// ends with the boot, or that can be lost.
+pub fn write_atomic_unsynced(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_via(&path.with_extension("tmp"), path, |temporary| fs::write(temporary, content))
+}
+
+/// Lets `create` make the file or link `temporary`, and renames it to `path`. It syncs nothing, and a failure leaves no
+/// temporary file. Blocks.
+pub fn replace_via<T, E: From<io::Error>>(
+    temporary: &Path,
+    path: &Path,
+    create: impl FnOnce(&Path) -> Result<T, E>,
+) -> Result<T, E> {
+    // A leftover may have a wider mode.
+    let _ = fs::remove_file(temporary);
+    let replaced = create(temporary).and_then(|created| Ok(fs::rename(temporary, path).map(|()| created)?));
+    replaced.inspect_err(|_| drop(fs::remove_file(temporary)))
 }
 
 /// Makes the creation, renaming and removal of a directory's entries durable. Blocks.

@@ -19,7 +19,7 @@ mod log_stall;
 mod memory;
 pub mod metrics;
 #[cfg(target_os = "linux")]
-mod mountinfo;
+pub mod mountinfo;
 pub mod pause;
 mod random;
 #[cfg(target_os = "linux")]
@@ -31,7 +31,7 @@ mod tls;
 
 #[cfg(target_os = "linux")]
 pub use accept::{Listener, accept};
-pub use atomic_file::{sync_dir, write_atomic, write_atomic_via};
+pub use atomic_file::{replace_via, sync_dir, write_atomic, write_atomic_unsynced, write_atomic_via};
 pub use backoff::Backoff;
 pub use blocking::{blocking, run_blocking_inline, try_blocking};
 pub use clock::Clock;
@@ -43,8 +43,6 @@ pub use keyed_mutex::KeyedMutex;
 pub use lingering_body::{LingeringBody, UnreadBody};
 pub use log_stall::{MonitoredWriter, log_stuck_for};
 pub use memory::memory_limit;
-#[cfg(target_os = "linux")]
-pub use mountinfo::unescape_mount;
 pub use random::Random;
 #[cfg(target_os = "linux")]
 pub use remove_tree::remove_tree;

@@ -374,7 +374,7 @@ impl ports::Runtime for Runtime {
     }
 
     fn writable_layer(&self, id: &str) -> PathBuf {
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let mounts = corten_base::mountinfo::read().unwrap_or_default();
         writable_layer(&mounts, id).map_or_else(PathBuf::new, Path::to_owned)
     }
 }

@@ -16,8 +16,7 @@ pub(crate) fn save(path: &Path, record: &impl Serialize, sync: bool) -> Result<(
         if sync {
             return corten_base::write_atomic(path, &bytes[..], 0o644);
         }
-        let temporary = path.with_extension("tmp");
-        fs::write(&temporary, bytes).and_then(|()| fs::rename(temporary, path))
+        corten_base::write_atomic_unsynced(path, &bytes)
     };
     write().map_err(Error::io(format_args!("write {}", path.display())))
 }

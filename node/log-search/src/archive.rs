@@ -44,9 +44,8 @@ impl Description {
 
     pub(crate) fn write(pod_dir: &Path, pod: &PodInfo, deleted: bool) -> io::Result<()> {
         create_dir(pod_dir)?;
-        let temporary = pod_dir.join(DESCRIPTION).with_extension("tmp");
-        fs::write(&temporary, serde_json::to_vec(&Self { version: VERSION, deleted, pod: pod.clone() })?)?;
-        fs::rename(temporary, pod_dir.join(DESCRIPTION))
+        let bytes = serde_json::to_vec(&Self { version: VERSION, deleted, pod: pod.clone() })?;
+        corten_base::write_atomic_unsynced(&pod_dir.join(DESCRIPTION), &bytes)
     }
 }
 
@@ -56,13 +55,10 @@ pub(crate) fn store(source: &Path, pod_dir: &Path, target: &Path) -> io::Result<
     if fs::hard_link(source, target).is_ok() {
         return Ok(());
     }
-    let incoming = pod_dir.join(INCOMING);
-    let copy = || {
-        fs::copy(source, &incoming)?;
-        File::open(&incoming)?.set_modified(fs::metadata(source)?.modified()?)?;
-        fs::rename(&incoming, target)
-    };
-    copy().inspect_err(|_| drop(fs::remove_file(&incoming)))
+    corten_base::replace_via(&pod_dir.join(INCOMING), target, |incoming| {
+        fs::copy(source, incoming)?;
+        File::open(incoming)?.set_modified(fs::metadata(source)?.modified()?)
+    })
 }
 
 fn create_dir(dir: &Path) -> io::Result<()> {

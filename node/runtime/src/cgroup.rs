@@ -20,6 +20,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::mountinfo::{self, Mount};
 use corten_spec::Resources;
 use parking_lot::Mutex;
 
@@ -102,7 +103,7 @@ impl Cgroups {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        let mut cgroups = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?, root);
+        let mut cgroups = Self::new(mountinfo::read()?, root);
         cgroups.hierarchies.retain(Hierarchy::is_visible);
         Ok(cgroups)
     }
@@ -116,17 +117,11 @@ impl Cgroups {
         })
     }
 
-    fn parse(mountinfo: &str, root: &Path) -> Self {
-        let hierarchies = mountinfo.lines().filter_map(|line| {
-            let (left, right) = line.split_once(" - ")?;
-            let mount = PathBuf::from(left.split(' ').nth(4)?);
-            let mut right = right.split(' ');
-            let (kind, options) = (right.next()?, right.nth(1)?);
-            match kind {
-                "cgroup2" => Some(Hierarchy::V2(mount)),
-                "cgroup" => Some(Hierarchy::V1(mount, options.split(',').map(str::to_owned).collect())),
-                _ => None,
-            }
+    fn new(mounts: Vec<Mount>, root: &Path) -> Self {
+        let hierarchies = mounts.into_iter().filter_map(|mount| match &*mount.file_system {
+            "cgroup2" => Some(Hierarchy::V2(mount.target)),
+            "cgroup" => Some(Hierarchy::V1(mount.target, mount.options.split(',').map(str::to_owned).collect())),
+            _ => None,
         });
         let root = root.strip_prefix("/").unwrap_or(root).to_owned();
         let hierarchies = hierarchies.collect();

@@ -107,9 +107,8 @@ impl StateDirs {
     pub(crate) fn save_spec(&self, spec: &PodSpec) -> io::Result<()> {
         let dir = self.pod(&spec.uid);
         fs::create_dir_all(&dir)?;
-        let temporary = dir.join("pod.tmp");
-        fs::write(&temporary, serde_json::to_vec(&PodFile { spec, made_by: ShimVersion { shim: VERSION } })?)?;
-        fs::rename(&temporary, dir.join(POD_FILE))
+        let bytes = serde_json::to_vec(&PodFile { spec, made_by: ShimVersion { shim: VERSION } })?;
+        corten_base::write_atomic_unsynced(&dir.join(POD_FILE), &bytes)
     }
 
     /// Marks a pod for removal, so that the removal is resumed after a crash.

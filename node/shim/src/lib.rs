@@ -6,6 +6,9 @@
 
 pub mod bundle;
 mod executable;
+// The shim does not link corten-base, whose async runtime and TLS library the nested build would compile again.
+#[path = "../../../core/base/src/mountinfo.rs"]
+pub mod mountinfo;
 mod options;
 mod overlay;
 mod paths;

@@ -5,18 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use corten_api::well_known::LOCAL_VOLUME_PLUGIN;
-use corten_base::unescape_mount;
+use corten_base::mountinfo::{self, Mount};
 use corten_runtime::Freezer;
-
-/// A line of `mountinfo`.
-#[derive(Debug)]
-struct Mount {
-    device: String,
-    /// The path in its file system that is mounted.
-    root: PathBuf,
-    target: PathBuf,
-    is_writable: bool,
-}
 
 /// The node's running containers.
 pub(crate) struct Containers {
@@ -32,16 +22,14 @@ struct Container {
 
 impl Containers {
     pub(crate) fn find(freezer: &Freezer) -> Self {
-        let read = |process: &str| {
-            Some(parse(&String::from_utf8_lossy(&fs::read(format!("/proc/{process}/mountinfo")).ok()?)))
-        };
         let container = |(cgroup, pids): (PathBuf, Vec<i32>)| {
-            let mut mounts = pids.iter().find_map(|pid| read(&pid.to_string()).filter(|mounts| !mounts.is_empty()))?;
+            let read = |pid| mountinfo::read_of(Path::new(&format!("/proc/{pid}"))).ok();
+            let mut mounts = pids.iter().filter_map(read).find(|mounts| !mounts.is_empty())?;
             mounts.retain(|mount| mount.is_writable && !is_node_mount(&mount.target));
             Some(Container { cgroup, pids, mounts })
         };
         Self {
-            host: read("self").unwrap_or_default(),
+            host: mountinfo::read().unwrap_or_default(),
             all: freezer.containers().into_iter().filter_map(container).collect(),
         }
     }
@@ -71,24 +59,9 @@ fn is_node_mount(target: &Path) -> bool {
     target.iter().any(|name| name == LOCAL_VOLUME_PLUGIN || name == "volume-subpaths")
 }
 
-fn parse(mountinfo: &str) -> Vec<Mount> {
-    let mount = |line: &str| {
-        let mut fields = line.split(' ').skip(2);
-        Some(Mount {
-            device: fields.next()?.to_owned(),
-            root: unescape_mount(fields.next()?),
-            target: unescape_mount(fields.next()?),
-            is_writable: fields.next()?.starts_with("rw"),
-        })
-    };
-    mountinfo.lines().filter_map(mount).collect()
-}
-
 /// Returns the device of a path, and where it is in that file system.
 fn locate<'a>(mounts: &'a [Mount], path: &Path) -> Option<(&'a str, PathBuf)> {
-    // Of several mounts on one directory, the last one is visible.
-    let above = mounts.iter().filter(|mount| path.starts_with(&mount.target));
-    let mount = above.max_by_key(|mount| mount.target.as_os_str().len())?;
+    let mount = mountinfo::containing(mounts, path)?;
     Some((&mount.device, mount.root.join(path.strip_prefix(&mount.target).ok()?)))
 }
 
@@ -106,11 +79,13 @@ mod tests {
     #[test]
     fn a_writer_has_the_place_or_a_part_of_it_mounted() {
         let container = |name: &str, line: &str| {
-            let mounts = parse(line).into_iter().filter(|mount| mount.is_writable && !is_node_mount(&mount.target));
+            let mounts = mountinfo::parse(line.as_bytes())
+                .into_iter()
+                .filter(|mount| mount.is_writable && !is_node_mount(&mount.target));
             Container { cgroup: name.into(), pids: Vec::new(), mounts: mounts.collect() }
         };
         let containers = Containers {
-            host: parse("1 0 8:1 / / rw - ext4\n2 1 8:2 /@my\\040data /var/lib rw - btrfs"),
+            host: mountinfo::parse(b"1 0 8:1 / / rw - ext4\n2 1 8:2 /@my\\040data /var/lib rw - btrfs"),
             all: vec![
                 container("whole", "3 0 8:2 /@my\\040data/pv /data rw,relatime"),
                 container("part", "3 0 8:2 /@my\\040data/pv/sub /data rw"),

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
+use corten_base::mountinfo::{self, Mount};
 use corten_base::{Clock, Timestamp};
 use corten_config::Settings;
 use ipnet::{IpNet, Ipv4Net};
@@ -11,7 +12,7 @@ use rustix::fs::StatVfsMountFlags;
 use rustix::mount::{FsOpenFlags, fsopen};
 use rustix::thread::CapabilitySet;
 
-use crate::{address, mounts};
+use crate::address;
 
 pub(super) struct HostInfo {
     /// As `uname -r` prints it.
@@ -37,8 +38,8 @@ pub(super) struct HostInfo {
 }
 
 pub(super) fn read(settings: &Settings) -> HostInfo {
-    let mountinfo = read_text("/proc/self/mountinfo");
-    let (cgroup_controllers, cgroups_read_only) = cgroups(&mountinfo);
+    let mounts = mountinfo::read().unwrap_or_default();
+    let (cgroup_controllers, cgroups_read_only) = cgroups(&mounts);
     let existing = |path: &Path| path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
     let run = rustix::fs::statvfs(existing(&settings.paths.run_dir)).ok().filter(|disk| disk.f_blocks > 0);
     let is_missing = |kind: &&str| {
@@ -58,8 +59,8 @@ pub(super) fn read(settings: &Settings) -> HostInfo {
             .is_some_and(|ids| ids != "4294967295"),
         cgroup_controllers,
         cgroups_read_only,
-        data_file_system: mounts::containing(&mountinfo, &existing(&settings.paths.engine().data_dir))
-            .map_or_else(String::new, |mount| mount.file_system.to_owned()),
+        data_file_system: mountinfo::containing(&mounts, &existing(&settings.paths.engine().data_dir))
+            .map_or_else(String::new, |mount| mount.file_system.clone()),
         run_free_bytes: run
             .map(|disk| if disk.f_files > 0 && disk.f_ffree == 0 { 0 } else { disk.f_bfree * disk.f_frsize }),
         has_ca_bundle: corten_http::system_ca_certificates() > 0,
@@ -87,16 +88,19 @@ fn read_text(path: impl AsRef<Path>) -> String {
 }
 
 /// The controllers of all visible hierarchies, and whether one of them is read-only.
-fn cgroups(mountinfo: &str) -> (Vec<String>, bool) {
+fn cgroups(mounts: &[Mount]) -> (Vec<String>, bool) {
     let (mut controllers, mut read_only) = (Vec::new(), false);
-    for mount in mounts::parse(mountinfo) {
-        let names = match mount.file_system {
-            "cgroup" if mount.path.join("cgroup.procs").exists() => mount.super_options.replace(',', " "),
-            "cgroup2" if mount.path.join("cgroup.procs").exists() => read_text(mount.path.join("cgroup.controllers")),
+    for mount in mounts {
+        let names = match &*mount.file_system {
+            "cgroup" if mount.target.join("cgroup.procs").exists() => mount.options.replace(',', " "),
+            "cgroup2" if mount.target.join("cgroup.procs").exists() => {
+                read_text(mount.target.join("cgroup.controllers"))
+            }
             _ => continue,
         };
         controllers.extend(names.split_whitespace().map(str::to_owned));
-        read_only |= rustix::fs::statvfs(&mount.path).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::RDONLY));
+        read_only |=
+            rustix::fs::statvfs(&mount.target).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::RDONLY));
     }
     (controllers, read_only)
 }

@@ -282,10 +282,7 @@ impl ProcessArguments {
 /// Writes the pid file atomically, since the caller may be polling for it.
 fn write_pid(file: Option<&Path>, pid: i32) -> anyhow::Result<()> {
     let Some(file) = file else { return Ok(()) };
-    let mut temporary = file.as_os_str().to_owned();
-    temporary.push(".tmp");
-    fs::write(&temporary, pid.to_string())
-        .and_then(|()| fs::rename(&temporary, file))
+    corten_base::replace_via(&file.with_added_extension("tmp"), file, |temporary| fs::write(temporary, pid.to_string()))
         .with_context(|| format!("cannot write {}", file.display()))
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use corten_base::unescape_mount;
+use corten_base::mountinfo::{self, Mount};
 use rustix::mount::{UnmountFlags, unmount};
 
 /// Returns the mount points at or below a directory, newest first.
@@ -13,10 +13,7 @@ pub(crate) fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         dir => dir?,
     };
-    let text = fs::read("/proc/self/mountinfo")?;
-    let mut mounts = parse(&String::from_utf8_lossy(&text), &dir);
-    mounts.reverse();
-    Ok(mounts)
+    Ok(targets_below(mountinfo::read()?, &dir))
 }
 
 /// Returns a path as it appears in mountinfo. Only the parent is canonicalized: accessing a mount whose server is gone
@@ -26,13 +23,8 @@ fn mountinfo_path(path: &Path) -> io::Result<PathBuf> {
     Ok(fs::canonicalize(parent)?.join(name))
 }
 
-fn parse(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
-    mountinfo
-        .lines()
-        .filter_map(|line| line.split(' ').nth(4))
-        .map(unescape_mount)
-        .filter(|mount_point| mount_point.starts_with(dir))
-        .collect()
+fn targets_below(mounts: Vec<Mount>, dir: &Path) -> Vec<PathBuf> {
+    mounts.into_iter().rev().map(|mount| mount.target).filter(|target| target.starts_with(dir)).collect()
 }
 
 /// Returns whether a path is a mount point.
@@ -63,8 +55,8 @@ mod tests {
     fn mounts_are_found_by_their_escaped_names() {
         let text = "1 0 0:1 / / rw - ext4 /dev/a rw\n2 1 0:2 / /data/pods/u\\0401/v rw - tmpfs t rw\n\
             3 1 0:2 / /data/pods/u\\0401 rw - tmpfs t rw\n4 1 0:2 / /data/pods/u rw - tmpfs t rw\n";
-        let found = parse(text, Path::new("/data/pods/u 1"));
-        assert_eq!(found, [PathBuf::from("/data/pods/u 1/v"), PathBuf::from("/data/pods/u 1")]);
+        let found = targets_below(mountinfo::parse(text.as_bytes()), Path::new("/data/pods/u 1"));
+        assert_eq!(found, [PathBuf::from("/data/pods/u 1"), PathBuf::from("/data/pods/u 1/v")]);
     }
 
     #[test]

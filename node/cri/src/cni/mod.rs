@@ -64,9 +64,7 @@ pub(crate) fn install(dirs: &CniDirs, program: &Path, socket: &Path) -> io::Resu
     }
     let install_file = |path: PathBuf, create: &dyn Fn(&Path) -> io::Result<()>| {
         // Use a temporary name that runtimes ignore, so that they never see a partial file.
-        let temporary = path.with_extension("corten-tmp");
-        let _ = fs::remove_file(&temporary);
-        create(&temporary).and_then(|()| fs::rename(&temporary, &path)).map_err(|error| named(&path, error))
+        corten_base::replace_via(&path.with_extension("corten-tmp"), &path, create).map_err(|error| named(&path, error))
     };
     install_file(dirs.bin_dir.join(PLUGIN), &|path| symlink(program, path))?;
     let settings = json!({"cniVersion": VERSION, "name": "corten", "plugins": [{"type": PLUGIN, "socket": socket}]});

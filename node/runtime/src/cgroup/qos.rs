@@ -331,7 +331,7 @@ mod tests {
             logs: LogLimits::default(),
             is_inner: false,
         };
-        let [inner, outer] = [config.nested("cri"), config].map(|config| Cgroups::parse("", &config.cgroup_root));
+        let [inner, outer] = [config.nested("cri"), config].map(|config| Cgroups::new(Vec::new(), &config.cgroup_root));
         assert!(inner.pod("Burstable", "u").starts_with(outer.pods()));
     }
 

@@ -10,7 +10,7 @@ pub(super) fn fake(mounts: &[(&str, &str, &str)]) -> (tempfile::TempDir, Cgroups
         fs::create_dir_all(&mount).expect("created");
         lines.push_str(&format!("30 20 0:25 / {} rw - {kind} cgroup {options}\n", mount.display()));
     }
-    let cgroups = Cgroups::parse(&lines, Path::new("/corten"));
+    let cgroups = Cgroups::new(mountinfo::parse(lines.as_bytes()), Path::new("/corten"));
     (dir, cgroups)
 }
 

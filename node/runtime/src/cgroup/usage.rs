@@ -161,7 +161,7 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a directory")).expect("created");
             fs::write(path, text).expect("written");
         }
-        (dir, Cgroups::parse(&mountinfo, Path::new("/corten")))
+        (dir, Cgroups::new(corten_base::mountinfo::parse(mountinfo.as_bytes()), Path::new("/corten")))
     }
 
     #[test]

@@ -45,9 +45,7 @@ impl StateDir {
     /// Writes the record. `pid` is 0 if there is no init process yet.
     pub(super) fn save(&self, paths: &CgroupPaths, pid: i32) -> io::Result<()> {
         let record = Record { paths: paths.clone(), pid, since: read_stat(pid).map_or(0, |stat| stat.start_time) };
-        let temporary = self.0.join("record.tmp");
-        fs::write(&temporary, serde_json::to_vec(&record)?)?;
-        fs::rename(&temporary, self.0.join(RECORD))
+        corten_base::write_atomic_unsynced(&self.0.join(RECORD), &serde_json::to_vec(&record)?)
     }
 
     /// Returns the container's current state. `frozen` reports whether a cgroup is frozen.

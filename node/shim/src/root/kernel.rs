@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use corten_shim::{Container, ContainerOptions, MASKED_PATHS, READ_ONLY_PATHS, SharedMemory};
+use corten_shim::{Container, ContainerOptions, MASKED_PATHS, READ_ONLY_PATHS, SharedMemory, mountinfo};
 use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 
 use super::devices::{self, Device};
@@ -163,24 +163,15 @@ pub(super) type Hierarchy = (PathBuf, String);
 
 /// Returns the cgroup hierarchies mounted in this process's namespace.
 pub(super) fn cgroup_hierarchies() -> Vec<Hierarchy> {
-    let text = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    text.lines()
-        .filter_map(|line| {
-            let (left, right) = line.split_once(" - ")?;
-            let path = PathBuf::from(left.split(' ').nth(4)?);
-            let mut right = right.split(' ');
-            let (kind, options) = (right.next()?, right.nth(1)?);
-            match kind {
-                "cgroup2" => Some((path, String::new())),
-                "cgroup" => {
-                    let controllers: Vec<&str> =
-                        options.split(',').filter(|option| CONTROLLERS.contains(option)).collect();
-                    Some((path, controllers.join(",")))
-                }
-                _ => None,
-            }
-        })
-        .collect()
+    let hierarchy = |mount: mountinfo::Mount| match &*mount.file_system {
+        "cgroup2" => Some((mount.target, String::new())),
+        "cgroup" => {
+            let controllers = Vec::from_iter(mount.options.split(',').filter(|option| CONTROLLERS.contains(option)));
+            Some((mount.target, controllers.join(",")))
+        }
+        _ => None,
+    };
+    mountinfo::read().unwrap_or_default().into_iter().filter_map(hierarchy).collect()
 }
 
 /// Cgroup mount point on the host and in containers.

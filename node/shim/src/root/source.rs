@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
-use corten_shim::{Mount, Propagation, ResolvedImage, Tmpfs, mount_overlay};
+use corten_shim::{Mount, Propagation, ResolvedImage, Tmpfs, mount_overlay, mountinfo};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, OpenTreeFlags, UnmountFlags, fsconfig_create,
@@ -22,18 +22,17 @@ pub(super) fn clone_host_path(spec: &Mount, users: Option<&UserNamespace>, recur
     if path.as_os_str().is_empty() || spec.image.is_some() {
         return Ok(None);
     }
-    let (propagation, required) = match spec.propagation {
-        Propagation::None => (libc::MS_PRIVATE, None),
+    let propagation = match spec.propagation {
+        Propagation::None => libc::MS_PRIVATE,
         Propagation::HostToContainer => {
-            (libc::MS_SLAVE, Some((&["shared:", "master:"][..], "a shared or slave mount")))
+            require_mount(path, "a shared or slave mount", |mount| mount.is_shared || mount.is_slave)?;
+            libc::MS_SLAVE
         }
-        Propagation::Bidirectional => (libc::MS_SHARED, Some((&["shared:"][..], "a shared mount"))),
+        Propagation::Bidirectional => {
+            require_mount(path, "a shared mount", |mount| mount.is_shared)?;
+            libc::MS_SHARED
+        }
     };
-    if let Some((tags, what)) = required
-        && let Some(mounted_on) = mount_without_tags(path, tags)?
-    {
-        return Err(format!("path {path:?} is mounted on {mounted_on:?} but it is not {what}"));
-    }
     let alone = || open_tree(CWD, path, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC);
     let detached = if recursive { clone_tree(path) } else { alone() };
     let detached = detached.map_err(errno_context(format!("cannot mount {}", path.display())))?;
@@ -60,22 +59,21 @@ pub(super) fn shared_memory_of(pid: i32) -> Result<OwnedFd> {
     clone().map_err(io_context("cannot share /dev/shm of the other container"))
 }
 
-/// Returns the mount point of the mount that contains `path`, if its mountinfo entry has none of these propagation
-/// tags.
-fn mount_without_tags(path: &Path, tags: &[&str]) -> Result<Option<String>> {
+/// Fails unless the mount that contains `path` is of the required kind, which `what` names.
+fn require_mount(path: &Path, what: &str, is_required: fn(&mountinfo::Mount) -> bool) -> Result<()> {
     let failed = |what: &str| io_context(format!("cannot read {what}"));
     let file = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
         .map_err(errno_context(format!("cannot mount {}", path.display())))?;
     let fdinfo = format!("/proc/self/fdinfo/{}", file.as_raw_fd());
     let fdinfo = fs::read_to_string(&fdinfo).map_err(failed(&fdinfo))?;
-    let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
-    let table = fs::read_to_string("/proc/self/mountinfo").map_err(failed("/proc/self/mountinfo"))?;
-    let entry =
-        table.lines().map(|line| line.split(' ').collect::<Vec<_>>()).find(|fields| fields.first().copied() == id);
-    let Some(entry) = entry else { return Ok(Some("a mount that is not visible in this namespace".to_owned())) };
-    let is_required = |tag: &&str| tags.iter().any(|prefix| tag.starts_with(prefix));
-    let has_tag = entry.iter().skip(6).take_while(|tag| **tag != "-").any(is_required);
-    Ok((!has_tag).then(|| entry.get(4).copied().unwrap_or_default().to_owned()))
+    let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    let mounts = mountinfo::read().map_err(failed("the mounts"))?;
+    let mounted_on = match mounts.iter().find(|mount| Some(mount.id) == id) {
+        Some(mount) if is_required(mount) => return Ok(()),
+        Some(mount) => &mount.target,
+        None => Path::new("a mount that is not visible in this namespace"),
+    };
+    Err(format!("path {path:?} is mounted on {mounted_on:?} but it is not {what}"))
 }
 
 /// Creates an image volume or tmpfs mount. `dir` is a temporary mount point for the image.

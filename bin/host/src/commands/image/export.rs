@@ -81,8 +81,7 @@ fn write_file(archive: &Archive, path: &Path) -> anyhow::Result<()> {
         return write(archive, File::create(path)?);
     }
     let temporary = path.with_added_extension(format!("{}.tmp", std::process::id()));
-    let written = write(archive, File::create_new(&temporary)?).and_then(|()| Ok(fs::rename(&temporary, path)?));
-    written.inspect_err(|_| _ = fs::remove_file(&temporary))
+    corten_base::replace_via(&temporary, path, |temporary| write(archive, File::create_new(temporary)?))
 }
 
 fn write(archive: &Archive, file: File) -> anyhow::Result<()> {

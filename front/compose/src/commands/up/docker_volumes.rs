@@ -137,9 +137,9 @@ fn is_mounted(dir: &Path) -> bool {
     let volume = dir.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
     let suffix = format!("/{volume}/_data");
     fs::read_dir("/proc").into_iter().flatten().flatten().any(|process| {
-        let table = fs::read_to_string(process.path().join("mountinfo")).unwrap_or_default();
-        table.lines().any(|line| {
-            let [_, _, _, root, target, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return false };
+        let table = corten_base::mountinfo::read_of(&process.path()).unwrap_or_default();
+        table.iter().any(|mount| {
+            let (root, target) = (mount.root.to_string_lossy(), mount.target.to_string_lossy());
             let Some((_, below)) = root.split_once(&suffix) else { return false };
             let mounted = identity(&process.path().join("root").join(target.trim_start_matches('/')));
             mounted.is_some() && mounted == identity(&dir.join(below.trim_start_matches('/')))

@@ -169,10 +169,8 @@ fn failed(dir: &Path, error: &io::Error) -> Status {
 
 /// Writes a record atomically.
 fn write(dir: &Path, sandbox: &Sandbox) -> Result<(), Status> {
-    let temporary = dir.join("record.tmp");
     fs::create_dir_all(dir)
-        .and_then(|()| fs::write(&temporary, sandbox.encode_to_vec()))
-        .and_then(|()| fs::rename(&temporary, dir.join(FILE)))
+        .and_then(|()| corten_base::write_atomic_unsynced(&dir.join(FILE), &sandbox.encode_to_vec()))
         .map_err(|error| failed(dir, &error))
 }
 
