@@ -28,11 +28,28 @@ pub(crate) struct Target {
     root: PathBuf,
 }
 
+/// The file of a module.
+pub(crate) struct SourceFile {
+    pub(crate) path: PathBuf,
+    /// The module's path in its crate, which is empty for the root.
+    pub(crate) module: Vec<String>,
+    /// Whether only tests compile it.
+    pub(crate) is_test: bool,
+    pub(crate) text: String,
+}
+
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Kind {
     Library,
     Program,
     Test,
+}
+
+impl SourceFile {
+    /// Returns its path in the repository.
+    pub(crate) fn name(&self) -> &Path {
+        self.path.strip_prefix(root()).unwrap_or(&self.path)
+    }
 }
 
 impl Package {
@@ -64,25 +81,39 @@ impl Target {
 
     /// Returns the text of all its modules.
     pub(crate) fn source(&self) -> Result<String> {
-        module_source(&self.root, &self.root.with_file_name(""))
+        Ok(self.files()?.into_iter().map(|file| file.text).collect())
+    }
+
+    /// Returns the files of all its modules, starting with the root.
+    pub(crate) fn files(&self) -> Result<Vec<SourceFile>> {
+        module_files(self.root.clone(), &self.root.with_file_name(""), Vec::new(), self.kind == Kind::Test)
     }
 }
 
-/// Returns the text of a module and of its descendants, which are in `directory`.
-fn module_source(file: &Path, directory: &Path) -> Result<String> {
-    let own = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let (mut source, mut path) = (own.clone(), None);
-    for line in own.lines() {
-        let attribute = line.strip_prefix("#[").and_then(|rest| rest.split_once("path = \""));
-        path = path.or(attribute.and_then(|(_, rest)| rest.split('"').next()));
+/// Returns the file of a module and those of its descendants, which are in `directory`.
+fn module_files(path: PathBuf, directory: &Path, module: Vec<String>, is_test: bool) -> Result<Vec<SourceFile>> {
+    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let (mut files, mut attributes) = (Vec::new(), Vec::new());
+    for line in text.lines() {
+        if line.starts_with("#[") {
+            attributes.push(line);
+            continue;
+        }
+        let attributes = std::mem::take(&mut attributes);
         let declaration = line.strip_prefix("pub").and_then(|rest| rest.split_once(' ')).map_or(line, |split| split.1);
         let name = declaration.strip_prefix("mod ").and_then(|rest| rest.strip_suffix(';'));
         let Some(name) = name.filter(|name| !name.contains(' ')) else { continue };
-        let directory = directory.join(name.trim_start_matches("r#"));
-        let beside = path.take().map_or_else(|| directory.with_extension("rs"), |path| file.with_file_name(path));
-        source += &module_source(&if beside.exists() { beside } else { directory.join("mod.rs") }, &directory)?;
+        let name = name.trim_start_matches("r#");
+        let directory = directory.join(name);
+        let explicit = attributes.iter().find_map(|line| line.split_once("path = \"")?.1.split('"').next());
+        let beside = explicit.map_or_else(|| directory.with_extension("rs"), |file| path.with_file_name(file));
+        let file = if beside.exists() { beside } else { directory.join("mod.rs") };
+        let is_test =
+            is_test || attributes.iter().any(|line| *line == "#[cfg(test)]" || line.starts_with("#[cfg(all(test,"));
+        files.extend(module_files(file, &directory, [&module[..], &[name.to_owned()]].concat(), is_test)?);
     }
-    Ok(source)
+    files.insert(0, SourceFile { path, module, is_test, text });
+    Ok(files)
 }
 
 /// Returns the members of the workspace.
@@ -113,6 +144,7 @@ fn text(value: &Value) -> String {
 }
 
 /// Returns the Rust files in a directory and its subdirectories, sorted.
+#[cfg(test)]
 pub(crate) fn rust_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))? {

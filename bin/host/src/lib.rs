@@ -2,7 +2,7 @@
 //!
 //! Architecture invariant: no Kubernetes logic here. `cluster` starts the roles of corten-roles.
 //!
-//! Architecture invariant: the modules below are listed in dependency order. `cargo xtask tidy` checks this.
+//! The modules below are listed in dependency order.
 
 #[macro_use(say)]
 extern crate corten_cli;

@@ -3,8 +3,7 @@
 //! A request passes through `server` (TLS, HTTP) → `authn` → `flow_control` → `authz` → `handlers`. Handlers decode and
 //! encode with `encoding`, read from `storage`, and write through the pipeline in `write`, which calls `admission`.
 //!
-//! Architecture invariant: the modules below are listed in dependency order, and each imports only those above it.
-//! `cargo xtask tidy` checks this.
+//! The modules below are listed in dependency order.
 //!
 //! Architecture invariant: only `handlers::subresources`, `handlers::virtual_kinds`, `admission`, `authz` and
 //! `bootstrap` have rules for particular kinds. All other kind-specific behaviour is in corten-kinds.

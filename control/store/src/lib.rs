@@ -9,8 +9,7 @@
 //!
 //! Architecture invariant: `apply` reads no clock and no randomness; the proposer stamps both.
 //!
-//! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier
-//! groups. `cargo xtask tidy` checks this.
+//! The modules below are listed in dependency order.
 
 // Plain data.
 mod endpoint;

@@ -7,8 +7,7 @@
 //! the traits in [`ports`], which `bin/roles` and the tests implement. Nothing here imports the runtime, image or
 //! network crates.
 //!
-//! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier
-//! groups. `cargo xtask tidy` checks this.
+//! The modules below are listed in dependency order.
 
 // Types and helpers that depend on nothing else.
 mod allocatable;

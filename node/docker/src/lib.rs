@@ -10,8 +10,7 @@
 //! Spec: Docker Engine API 1.51. Architecture invariant: nothing is opened before the first request, unless containers
 //! exist.
 //!
-//! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier
-//! groups. `cargo xtask tidy` checks this.
+//! The modules below are listed in dependency order.
 
 // Shared types.
 mod config;

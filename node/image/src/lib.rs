@@ -20,8 +20,7 @@
 //!
 //! Specs: OCI image spec 1.1, docker-archive as `docker save` writes it.
 //!
-//! Architecture invariant: the modules below are listed in dependency order, and each imports only those of earlier
-//! groups. `cargo xtask tidy` checks this.
+//! The modules below are listed in dependency order.
 
 // Shared types, file formats and the files of a store.
 mod reserve;

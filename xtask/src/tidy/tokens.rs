@@ -19,6 +19,38 @@ pub(super) fn tokenize(mut source: &str) -> Vec<&str> {
     tokens
 }
 
+/// Drops the items, fields and statements that have the attribute `#[cfg(test)]`.
+pub(super) fn without_tests<'a>(mut tokens: &[&'a str]) -> Vec<&'a str> {
+    let mut kept = Vec::new();
+    loop {
+        tokens = match tokens {
+            ["#", "[", "cfg", "(", "test", ")", "]", rest @ ..] => &rest[item_length(rest)..],
+            [token, rest @ ..] => {
+                kept.push(*token);
+                rest
+            }
+            [] => return kept,
+        };
+    }
+}
+
+fn item_length(tokens: &[&str]) -> usize {
+    let (mut depth, mut has_signature) = (0, false);
+    for (at, &token) in tokens.iter().enumerate() {
+        match (token, depth) {
+            (")" | "]" | "}", 0) => return at,
+            (";", 0) | ("}", 1) => return at + 1,
+            // A comma ends a field, but also separates generic parameters.
+            (",", 0) if !has_signature => return at + 1,
+            ("fn" | "impl" | "struct" | "enum" | "trait" | "type" | "const" | "static", 0) => has_signature = true,
+            ("(" | "[" | "{", _) => depth += 1,
+            (")" | "]" | "}", _) => depth -= 1,
+            _ => {}
+        }
+    }
+    tokens.len()
+}
+
 fn is_word(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
