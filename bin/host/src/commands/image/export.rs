@@ -1,6 +1,6 @@
 //! `corten image push`, `tag` and `save`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufWriter, IsTerminal, stdout};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
