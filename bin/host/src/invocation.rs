@@ -3,37 +3,39 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use corten_base::Program;
 
 use crate::commands::oci;
 use crate::{allocator, descriptors};
 
-/// Runs the CNI plugin, the DNS server, WireGuard, the ingress proxy, the socket keeper, the OCI runtime or a process of a backup.
-/// Returns `None` for `corten` itself. During an upgrade, the selected release replaces the process first.
+type Main = fn() -> anyhow::Result<ExitCode>;
+
+const PROGRAMS: [(Program, Main); 9] = [
+    (corten_cri::cni::PLUGIN, || Ok(corten_cri::cni::plugin())),
+    (oci::PROGRAM, || oci::run(oci::Arguments::parse())),
+    (corten_network::DNS_PROGRAM, || {
+        allocator::keep_small();
+        Ok(corten_network::dns_main())
+    }),
+    (corten_network::WIREGUARD_PROGRAM, || Ok(corten_network::wireguard_main())),
+    (corten_ingress::PROXY_PROGRAM, || {
+        allocator::keep_small();
+        Ok(corten_ingress::proxy_main())
+    }),
+    (corten_supervisor::KEEPER_PROGRAM, || Ok(corten_supervisor::keeper_main())),
+    (corten_drbd::RELAY_PROGRAM, || Ok(corten_drbd::relay_main())),
+    (corten_transfer::PROGRAM, || {
+        descriptors::raise_limit();
+        corten_transfer::server_main().map(|()| ExitCode::SUCCESS)
+    }),
+    (corten_transfer::GUARD_PROGRAM, || corten_transfer::guard_main().map(|()| ExitCode::SUCCESS)),
+];
+
+/// Runs the program that `argv[0]` names. Returns `None` for `corten` itself. During an upgrade, the selected release
+/// replaces the process first.
 #[must_use]
 pub fn run_as_other_program() -> Option<anyhow::Result<ExitCode>> {
     corten_upgrade::Installation::current().delegate();
-    let name = std::env::args_os().next();
-    match name.as_deref() {
-        name if corten_cri::cni::is_plugin(name) => Some(Ok(corten_cri::cni::plugin())),
-        name if oci::is_invoked_as_runc(name) => Some(oci::run(oci::Arguments::parse())),
-        Some(name) if name == corten_network::DNS_PROGRAM => {
-            allocator::keep_small();
-            Some(Ok(corten_network::dns_main()))
-        }
-        Some(name) if name == corten_network::WIREGUARD_PROGRAM => Some(Ok(corten_network::wireguard_main())),
-        Some(name) if name == corten_ingress::PROXY_PROGRAM => {
-            allocator::keep_small();
-            Some(Ok(corten_ingress::proxy_main()))
-        }
-        Some(name) if name == corten_supervisor::KEEPER_PROGRAM => Some(Ok(corten_supervisor::keeper_main())),
-        Some(name) if name == corten_drbd::RELAY_PROGRAM => Some(Ok(corten_drbd::relay_main())),
-        Some(name) if name == corten_transfer::PROGRAM => {
-            descriptors::raise_limit();
-            Some(corten_transfer::server_main().map(|()| ExitCode::SUCCESS))
-        }
-        Some(name) if name == corten_transfer::GUARD_PROGRAM => {
-            Some(corten_transfer::guard_main().map(|()| ExitCode::SUCCESS))
-        }
-        _ => None,
-    }
+    let arg0 = std::env::args_os().next()?;
+    PROGRAMS.iter().find(|(program, _)| program.is_named(&arg0)).map(|(_, main)| main())
 }

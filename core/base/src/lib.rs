@@ -21,6 +21,7 @@ pub mod metrics;
 #[cfg(target_os = "linux")]
 pub mod mountinfo;
 pub mod pause;
+mod program;
 mod random;
 #[cfg(target_os = "linux")]
 mod remove_tree;
@@ -43,6 +44,7 @@ pub use keyed_mutex::KeyedMutex;
 pub use lingering_body::{LingeringBody, UnreadBody};
 pub use log_stall::{MonitoredWriter, log_stuck_for};
 pub use memory::memory_limit;
+pub use program::{Program, THIS_BINARY};
 pub use random::Random;
 #[cfg(target_os = "linux")]
 pub use remove_tree::remove_tree;

@@ -32,7 +32,7 @@ impl ApiSocket {
     pub(crate) fn new(config: &Config) -> Self {
         let cgroup_root = config.engine.cgroup_root.clone();
         let keeper = SocketKeeper::new(KeeperConfig {
-            program: "/proc/self/exe".into(),
+            program: corten_base::THIS_BINARY.into(),
             copy_dir: config.data_dir.clone(),
             control_socket: config.engine.run_dir.join("keeper.sock"),
             move_to_cgroup: Arc::new(move |pid| corten_runtime::move_to_auxiliary_cgroup(&cgroup_root, pid)),

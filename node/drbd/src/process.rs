@@ -7,10 +7,10 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{ExitCode, Stdio};
 use std::sync::{Arc, Weak};
 
+use corten_base::Program;
 use corten_supervisor::descriptors;
 use parking_lot::Mutex;
 use rustix::net::{Shutdown, shutdown};
@@ -18,8 +18,8 @@ use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::{Host, relay};
 
-/// The name under which the binary runs [`relay_main`].
-pub const RELAY_PROGRAM: &str = "corten-relay";
+/// The program that runs [`relay_main`].
+pub const RELAY_PROGRAM: Program = Program::detached("corten-relay");
 
 /// The socket and the PID of the process that was started last.
 static LATEST: Mutex<Option<(UnixStream, u32)>> = Mutex::new(None);
@@ -41,8 +41,7 @@ fn submit(socket: &UnixStream, setup: &File) -> io::Result<()> {
 fn spawn(host: &Host) -> io::Result<(UnixStream, u32)> {
     let (socket, input) = UnixStream::pair()?;
     socket.set_nonblocking(true)?;
-    let mut command = Command::new(&host.program);
-    command.arg0(RELAY_PROGRAM).current_dir("/").env_clear();
+    let mut command = RELAY_PROGRAM.command(&host.program);
     let pid = command.stdin(OwnedFd::from(input)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?.id();
     if let Err(error) = (host.move_to_cgroup)(pid) {
         tracing::warn!(%error, "cannot move {RELAY_PROGRAM} to its own cgroup; systemd may stop it with corten");

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::process::ExitCode;
 
-use corten_base::Clock;
+use corten_base::{Clock, Program};
 use rustix::process::{Gid, Uid};
 use rustix::thread;
 use tokio::net::{UnixListener, UnixStream};
@@ -12,8 +12,8 @@ use tokio::net::{UnixListener, UnixStream};
 use crate::Proxy;
 use crate::protocol::{Request, receive, send};
 
-/// The `argv[0]` with which a program must call [`proxy_main`].
-pub const PROXY_PROGRAM: &str = "corten-ingress";
+/// The program that runs [`proxy_main`].
+pub const PROXY_PROGRAM: Program = Program::detached("corten-ingress");
 /// The user and group of the process. Distributions do not assign this ID, and images do not commonly use it.
 pub const USER_ID: u32 = 65_529;
 

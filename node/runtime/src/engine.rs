@@ -182,12 +182,9 @@ impl Engine {
             serde_json::to_vec(config).map_err(|error| Error::new("CreatePodSandboxError", error.to_string()))?;
         let log = std::fs::OpenOptions::new().create(true).append(true).open(config.dir.join("shim.log"));
         let log = log.map_err(failed("cannot create the shim's log"))?;
-        let mut shim = tokio::process::Command::from(self.shim.command())
+        let mut shim = tokio::process::Command::from(shim::SHIM_PROGRAM.command(self.shim.path()))
             // Identifies the shim in process listings.
-            .arg0("corten-shim")
             .arg(format!("{}/{}", config.namespace, config.name))
-            .env_clear()
-            .current_dir("/")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log)

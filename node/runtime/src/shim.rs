@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
+use corten_base::Program;
 use corten_shim::{Executable, Reply, Request, SOCKET, SocketPath};
 use corten_spec::{AppArmor, ContainerSpec, Mount, Propagation, Seccomp};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -20,9 +21,14 @@ use crate::types::{Error, Result};
 /// silently ignore, and list the feature in `check_features`.
 pub(crate) const VERSION: u32 = 5;
 
+/// The supervisor of a pod.
+pub(crate) const SHIM_PROGRAM: Program = Program::detached("corten-shim");
+/// Creates one process for an OCI bundle. It is also in the shim's binary.
+pub(crate) const OCI_PROGRAM: Program = Program::attached(corten_shim::bundle::PROGRAM);
+
 /// Loads the embedded shim program.
 pub(crate) fn executable() -> io::Result<Executable> {
-    Executable::new("corten-shim", &include_bytes!(concat!(env!("OUT_DIR"), "/corten-shim"))[..])
+    Executable::new(SHIM_PROGRAM.name, &include_bytes!(concat!(env!("OUT_DIR"), "/corten-shim"))[..])
 }
 
 /// Rejects a container that needs a feature which its pod's shim, possibly older than this engine, does not support.

@@ -283,6 +283,7 @@ impl Hook {
         let mut command = Command::new(&self.path);
         command.env_clear().envs(self.env.iter().filter_map(|entry| entry.split_once('=')));
         if let Some((name, args)) = self.args.split_first() {
+            #[expect(clippy::disallowed_methods, reason = "a hook is not our program")]
             command.arg0(name).args(args);
         }
         let mut child =

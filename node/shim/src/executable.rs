@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags, fchmod, fcntl_add_seals, memfd_create, openat};
@@ -33,12 +33,12 @@ impl Executable {
         .map(Self)
     }
 
-    /// A command that runs the program. It must be spawned while `self` is alive.
+    /// Returns the path from which this process can run the program, while `self` is alive.
     #[must_use]
-    pub fn command(&self) -> Command {
+    pub fn path(&self) -> PathBuf {
         // Seals do not protect the mode. This fails on the read-only tmpfs, where the mode cannot have changed.
         let _ = fchmod(&self.0, MODE);
-        Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::ffi::CString;
 
+use corten_base::Program;
+
 /// Separates this process from the one that started it, and names it. Must be called before anything opens a file.
-pub fn detach(name: &str) {
+pub fn detach(program: Program) {
     #[expect(unsafe_code, reason = "close_range has no safe wrapper")]
     // SAFETY: nothing owns a descriptor yet, apart from the standard three.
     unsafe {
@@ -11,5 +13,5 @@ pub fn detach(name: &str) {
     }
     // Neither is essential: they keep the terminal's signals away, and name the process in `ps`.
     let _ = rustix::process::setsid();
-    let _ = rustix::thread::set_name(&CString::new(name).unwrap_or_default());
+    let _ = rustix::thread::set_name(&CString::new(program.name).unwrap_or_default());
 }

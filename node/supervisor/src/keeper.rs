@@ -16,14 +16,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 use std::{fs, io};
 
+use corten_base::Program;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{Launch, MoveToCgroup, Process, descriptors, detach};
 
-/// The name under which the binary runs [`keeper_main`].
-pub const KEEPER_PROGRAM: &str = "corten-sockets";
+/// The program that runs [`keeper_main`].
+pub const KEEPER_PROGRAM: Program = Program::detached("corten-sockets");
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -143,7 +144,8 @@ impl Supervisor {
         let (mut stream, stdin) = UnixStream::pair()?;
         stream.write_all(&[&[path.len() as u8], path].concat()).await?;
         let stdin = stdin.into_std()?.into();
-        let launch = Launch { name: KEEPER_PROGRAM, program, copy_dir: Some(copy_dir), stdin, move_to_cgroup };
+        let launch =
+            Launch { program: KEEPER_PROGRAM, binary: program, copy_dir: Some(copy_dir), stdin, move_to_cgroup };
         let mut process = Process::spawn(launch, stream).await?;
         process.exchange(TIMEOUT, receive).await.map(drop)?;
         Ok(process)

@@ -6,10 +6,10 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::{fs, io};
 
-use corten_base::try_blocking;
+use corten_base::{Program, try_blocking};
 use tokio::process::{Child, Command};
 
-/// The only variables that a process inherits. Others can hold credentials.
+/// The only variables that a process inherits.
 const INHERITED_VARIABLES: [&str; 2] = ["SSL_CERT_FILE", "SSL_CERT_DIR"];
 
 /// Moves a process, by PID, to a cgroup that outlives corten's.
@@ -17,11 +17,11 @@ pub type MoveToCgroup = Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>;
 
 /// How to start a process.
 pub struct Launch<'a> {
-    /// Its `argv[0]`, which tells the program what to be.
-    pub name: &'a str,
+    /// What it runs.
+    pub program: Program,
     /// The executable.
-    pub program: &'a Path,
-    /// If set, the process runs an unlinked copy in this directory, so that `program` can be overwritten while corten
+    pub binary: &'a Path,
+    /// If set, the process runs an unlinked copy in this directory, so that `binary` can be overwritten while corten
     /// is stopped. It runs the original if the directory is full or mounted with `noexec`.
     pub copy_dir: Option<&'a Path>,
     /// Its standard input: a socket through which it is configured.
@@ -33,32 +33,29 @@ pub struct Launch<'a> {
 impl Launch<'_> {
     pub(crate) async fn start(self) -> io::Result<Child> {
         let child = match self.copy_dir {
-            Some(directory) => self.run_copy(directory).await.or_else(|_| self.run(self.program))?,
-            None => self.run(self.program)?,
+            Some(directory) => self.run_copy(directory).await.or_else(|_| self.run(self.binary))?,
+            None => self.run(self.binary)?,
         };
         let pid = child.id().ok_or(io::ErrorKind::NotFound)?;
         let move_to_cgroup = Arc::clone(self.move_to_cgroup);
         if let Err(error) = try_blocking(move || move_to_cgroup(pid)).await {
-            tracing::warn!(%error, "cannot move {} to its own cgroup; systemd may stop it with corten", self.name);
+            tracing::warn!(%error, "cannot move {} to its own cgroup; systemd may stop it with corten", self.program);
         }
-        tracing::debug!(pid, "started {}", self.name);
+        tracing::debug!(pid, "started {}", self.program);
         Ok(child)
     }
 
     async fn run_copy(&self, directory: &Path) -> io::Result<Child> {
-        let copy = directory.join(self.name);
-        let from = self.program.to_owned();
+        let copy = directory.join(self.program.name);
+        let from = self.binary.to_owned();
         let to = copy.clone();
         let started = try_blocking(move || fs::copy(from, to)).await.and_then(|_| self.run(&copy));
         let _ = fs::remove_file(copy);
         started
     }
 
-    fn run(&self, program: &Path) -> io::Result<Child> {
-        Command::new(program)
-            .arg0(self.name)
-            .current_dir("/")
-            .env_clear()
+    fn run(&self, binary: &Path) -> io::Result<Child> {
+        Command::from(self.program.command(binary))
             .envs(INHERITED_VARIABLES.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
             .stdin(self.stdin.try_clone()?)
             .stdout(Stdio::null())

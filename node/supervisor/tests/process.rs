@@ -28,7 +28,13 @@ async fn spawn(copy_dir: Option<&Path>) -> (Process, PathBuf) {
     let stdin = stdin.into_std().unwrap();
     stdin.set_nonblocking(false).unwrap();
     let program = Path::new("/bin/sh");
-    let launch = Launch { name: "sh", program, copy_dir, stdin: stdin.into(), move_to_cgroup: &move_to_cgroup };
+    let launch = Launch {
+        program: corten_base::Program::detached("sh"),
+        binary: program,
+        copy_dir,
+        stdin: stdin.into(),
+        move_to_cgroup: &move_to_cgroup,
+    };
     let process = Process::spawn(launch, stream).await.unwrap();
     (process, format!("/proc/{}", pid.load(Ordering::Relaxed)).into())
 }

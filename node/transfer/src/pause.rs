@@ -8,10 +8,11 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use corten_base::{Program, THIS_BINARY};
 use corten_runtime::Freezer;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -19,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::layout::Layout;
 
-/// The name under which the program runs [`guard_main`].
-pub const GUARD_PROGRAM: &str = "corten-thaw";
+/// The program that runs [`guard_main`].
+pub const GUARD_PROGRAM: Program = Program::attached("corten-thaw");
 /// Time after the owner's deadline at which the guard thaws.
 const GUARD_DELAY: Duration = Duration::from_millis(250);
 
@@ -52,8 +53,8 @@ impl Pause {
         thaw(&path)?;
         // A container that the user has paused stays so.
         cgroups.retain(|cgroup| !freezer.is_frozen(cgroup));
-        let mut guard = Command::new("/proc/self/exe");
-        guard.arg0(GUARD_PROGRAM).arg(&path).arg(limit.as_millis().to_string()).process_group(0);
+        let mut guard = GUARD_PROGRAM.command(THIS_BINARY);
+        guard.arg(&path).arg(limit.as_millis().to_string()).process_group(0);
         let guard = guard.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().context("cannot start a process")?;
         let mut pause = Self { file, path, guard, started: Instant::now() };
         // Stopping the service kills its own cgroup.

@@ -9,6 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::Context;
+use corten_base::Program;
 use corten_runtime::Freezer;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -20,8 +21,8 @@ use crate::receive::Receiver;
 use crate::walk::Root;
 use crate::writers::Containers;
 
-/// The name under which the program runs [`server_main`].
-pub const PROGRAM: &str = "corten-transfer";
+/// The program that runs [`server_main`].
+pub const PROGRAM: Program = Program::attached("corten-transfer");
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Tells the client that it may send [`Item::Hole`](crate::Item::Hole).

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
-use corten_base::blocking;
+use corten_base::{THIS_BINARY, blocking};
 use corten_release::Content;
 use tokio::sync::OnceCell;
 
@@ -36,7 +36,7 @@ impl Installation {
     /// Returns that of this process. The first call must precede any change of the files.
     pub fn current() -> &'static Self {
         static CURRENT: OnceLock<Installation> = OnceLock::new();
-        CURRENT.get_or_init(|| Self::of(std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into())))
+        CURRENT.get_or_init(|| Self::of(std::env::current_exe().unwrap_or_else(|_| THIS_BINARY.into())))
     }
 
     pub(crate) fn of(program: PathBuf) -> Self {
@@ -79,7 +79,7 @@ impl Installation {
 
     /// Returns the content of the binary that this process runs.
     pub async fn running(&self) -> anyhow::Result<&Content> {
-        let read = async || blocking(|| Content::of(File::open("/proc/self/exe")?)).await?;
+        let read = async || blocking(|| Content::of(File::open(THIS_BINARY)?)).await?;
         self.running.get_or_try_init(read).await.context("cannot read this program")
     }
 
@@ -89,6 +89,7 @@ impl Installation {
             return;
         }
         let mut arguments = std::env::args_os();
+        #[expect(clippy::disallowed_methods, reason = "it stays whichever program it was started as")]
         let error = Command::new(self.staged()).arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
         eprintln!("warning: cannot run {}, so the installed release runs: {error}", self.staged().display());
     }

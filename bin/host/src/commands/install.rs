@@ -113,7 +113,7 @@ fn install_executable() -> anyhow::Result<&'static str> {
     if let Some(path) = [PACKAGED_EXECUTABLE, LOCAL_EXECUTABLE].into_iter().find(|path| current == Path::new(path)) {
         return Ok(path);
     }
-    let program = fs::File::open("/proc/self/exe").context("cannot read this program")?;
+    let program = fs::File::open(corten_base::THIS_BINARY).context("cannot read this program")?;
     files::replace(Path::new(LOCAL_EXECUTABLE), program, 0o755)?;
     say!("Copied this program to {LOCAL_EXECUTABLE}.");
     Ok(LOCAL_EXECUTABLE)

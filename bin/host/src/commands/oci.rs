@@ -7,17 +7,17 @@ mod foreground;
 mod log;
 mod show;
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
+use corten_base::Program;
 use corten_runtime::oci::{Bundles, ExecRequest, ProcessOptions, features, signal};
 
-/// Program name that selects this command directly.
-const NAME: &str = "corten-runc";
+/// The program that runs this command directly.
+pub(crate) const PROGRAM: Program = Program::attached("corten-runc");
 /// Version output in runc's three-line format, which some callers parse.
 const VERSION: &str = concat!("version ", env!("CARGO_PKG_VERSION"), "\ncommit: unknown\nspec: 1.2.1");
 /// Exit code of `exec` if the command could not be started. Other codes may come from the command itself.
@@ -25,7 +25,7 @@ const EXEC_FAILED: u8 = 255;
 
 /// A runc-compatible OCI container runtime.
 #[derive(clap::Parser)]
-#[command(name = NAME, version = VERSION, max_term_width = 100)]
+#[command(name = PROGRAM.name, version = VERSION, max_term_width = 100)]
 pub(crate) struct Arguments {
     /// Directory for container state
     #[arg(long, value_name = "DIR", default_value = "/run/corten-runc")]
@@ -199,11 +199,6 @@ struct Exec {
     command: Vec<String>,
 }
 
-/// Whether the program was invoked as `corten-runc`.
-pub(crate) fn is_invoked_as_runc(name: Option<&OsStr>) -> bool {
-    name.and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == NAME)
-}
-
 pub(crate) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let Arguments { root, log, log_format, systemd_cgroup, debug, command } = arguments;
     log::start(log.as_deref(), log_format, debug)?;
@@ -369,15 +364,9 @@ mod tests {
             "features",
             "list --format json",
         ] {
-            let words = [NAME].into_iter().chain(ctr.split(' ')).chain(line.split(' '));
+            let words = [PROGRAM.name].into_iter().chain(ctr.split(' ')).chain(line.split(' '));
             let parsed = Arguments::try_parse_from(words).unwrap_or_else(|error| panic!("{line}: {error}"));
             assert!(parsed.log_format == log::Format::Json && parsed.root == Path::new("/r"));
         }
-    }
-
-    #[test]
-    fn runc_mode_depends_on_the_file_name_only() {
-        let called = |name: &str| is_invoked_as_runc(Some(OsStr::new(name)));
-        assert_eq!([called("corten-runc"), called("/usr/bin/corten-runc"), called("corten")], [true, true, false]);
     }
 }

@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use corten_base::{Program, THIS_BINARY};
 use corten_upgrade::Installation;
 
-const NAME: &str = "corten";
-const THIS_PROGRAM: &str = "/proc/self/exe";
 /// Searched after the inherited `PATH`, which lacks the sbin directories under cron and plain `su`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -55,7 +53,7 @@ impl Mode {
 /// Returns a command for the installed program, with the environment that the cluster process needs.
 pub(crate) fn command() -> Command {
     let installed = Installation::current().installed();
-    command_for(if installed.exists() { installed } else { Path::new(THIS_PROGRAM) })
+    command_for(if installed.exists() { installed } else { Path::new(THIS_BINARY) })
 }
 
 /// Returns the command that starts the staged binary on trial.
@@ -72,14 +70,17 @@ pub(super) fn restart(data_dir: &Path, mode: Mode) -> anyhow::Error {
 
 /// Replaces this process with the program, arguments and variables of `command`. Returns only on failure.
 ///
-/// [`CommandExt::exec`] first restores the default action of SIGPIPE. Other threads run until the kernel replaces the
+/// `CommandExt::exec` first restores the default action of SIGPIPE. Other threads run until the kernel replaces the
 /// process, and one that wrote to a closed connection in that time would kill it without a message.
 #[expect(unsafe_code, reason = "the standard library has no exec that leaves SIGPIPE ignored")]
 pub(crate) fn exec(command: &Command) -> io::Error {
     let mut variables: BTreeMap<OsString, OsString> = std::env::vars_os().collect();
     variables.extend(command.get_envs().filter_map(|(name, value)| Some((name.into(), value?.into()))));
     let variables = variables.iter().map(|(name, value)| CString::new([name.as_bytes(), value.as_bytes()].join(&b'=')));
-    let arguments = [OsStr::new(NAME)].into_iter().chain(command.get_args()).map(|word| CString::new(word.as_bytes()));
+    let arguments = [OsStr::new(Program::CORTEN.name)]
+        .into_iter()
+        .chain(command.get_args())
+        .map(|word| CString::new(word.as_bytes()));
     let (Ok(program), Ok(arguments), Ok(variables)) = (
         CString::new(command.get_program().as_bytes()),
         arguments.collect::<Result<Vec<_>, _>>(),
@@ -97,8 +98,8 @@ pub(crate) fn exec(command: &Command) -> io::Error {
 }
 
 fn command_for(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.arg0(NAME).env("PATH", search_path());
+    let mut command = Program::CORTEN.command(program);
+    command.env("PATH", search_path());
     command
 }
 
@@ -130,7 +131,7 @@ mod tests {
             let script = format!(r#"kill -PIPE $$; echo "$0 has ${CHILD} and $ADDED""#);
             panic!("{}", exec(Command::new("/bin/sh").args(["-c", &script]).env("ADDED", "b=c")));
         }
-        let mut child = Command::new(THIS_PROGRAM);
+        let mut child = Command::new(THIS_BINARY);
         let output = child.arg("sigpipe_stays_ignored_during_a_restart").env(CHILD, "a").output().expect("started");
         assert!(output.status.success() && output.stdout.ends_with(b"corten has a and b=c\n"), "{output:?}");
     }

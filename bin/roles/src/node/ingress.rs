@@ -36,7 +36,7 @@ pub(super) fn start(
         data_dir: data_dir(config),
         run_dir: config.paths().run_dir.clone(),
         move_to_cgroup: Arc::clone(&config.network.processes.move_to_cgroup),
-        publish_logs: Box::new(move |directory| log_agent.add_system_logs(PROXY_PROGRAM, directory)),
+        publish_logs: Box::new(move |directory| log_agent.add_system_logs(PROXY_PROGRAM.name, directory)),
         publish_problems: Box::new(move |problems| {
             let warning = |(object, Problem { reason, message, .. })| Warning { object, reason, message };
             warning_agent.set_warnings("ingress-proxy", problems.into_iter().map(warning).collect());

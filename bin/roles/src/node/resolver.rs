@@ -30,8 +30,8 @@ pub(super) fn network_processes(run_dir: &Path, cgroup_root: &Path) -> Processes
 /// Moves the DNS server to an in-memory copy of this binary. Otherwise `cp` onto the binary of a stopped corten would
 /// fail with "Text file busy". The next start frees the copy.
 pub(crate) async fn release_binary(network: &Network) -> anyhow::Result<()> {
-    let copy = blocking(|| Executable::new(DNS_PROGRAM, fs::File::open(THIS_PROGRAM)?)).await??;
-    let program = PathBuf::from(copy.command().get_program());
+    let copy = blocking(|| Executable::new(DNS_PROGRAM.name, fs::File::open(THIS_PROGRAM)?)).await??;
+    let program = copy.path();
     Ok(tokio::time::timeout(HANDOVER_TIMEOUT, network.run_dns_from(program)).await??)
 }
 

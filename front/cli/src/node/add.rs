@@ -126,7 +126,7 @@ impl Arguments {
         let Some(location) = &self.release else {
             let (own, other) = (std::env::consts::ARCH, &remote.architecture);
             ensure!(own == other, "the machine is {}, and this program is for {own}: add --release", printable(other));
-            return Ok(vec![("corten".to_owned(), Entry::File(LocalFile::Original("/proc/self/exe".into())))]);
+            return Ok(vec![("corten".to_owned(), Entry::File(LocalFile::Original(corten_base::THIS_BINARY.into())))]);
         };
         let release = Release::open(location).await?;
         release.signed.verify(&Keys::parse(key.unwrap_or_default())?)?;

@@ -14,16 +14,17 @@ use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use corten_base::Program;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::info::CniDirs;
 
-pub use plugin::{is_plugin, plugin};
+pub use plugin::plugin;
 pub use server::serve;
 
-/// Executable name under which the binary acts as the plugin.
-const PLUGIN: &str = "corten-cni";
+/// The program that runs [`plugin`]. Its name is also the type of the plugin.
+pub const PLUGIN: Program = Program::attached("corten-cni");
 /// Configuration file name. Runtimes use the first file in alphabetical order.
 const CONFLIST: &str = "00-corten.conflist";
 /// Plugin that runtimes additionally need for a pod's `lo`.
@@ -66,8 +67,9 @@ pub(crate) fn install(dirs: &CniDirs, program: &Path, socket: &Path) -> io::Resu
         // Use a temporary name that runtimes ignore, so that they never see a partial file.
         corten_base::replace_via(&path.with_extension("corten-tmp"), &path, create).map_err(|error| named(&path, error))
     };
-    install_file(dirs.bin_dir.join(PLUGIN), &|path| symlink(program, path))?;
-    let settings = json!({"cniVersion": VERSION, "name": "corten", "plugins": [{"type": PLUGIN, "socket": socket}]});
+    install_file(dirs.bin_dir.join(PLUGIN.name), &|path| symlink(program, path))?;
+    let settings =
+        json!({"cniVersion": VERSION, "name": "corten", "plugins": [{"type": PLUGIN.name, "socket": socket}]});
     install_file(dirs.conf_dir.join(CONFLIST), &|path| fs::write(path, settings.to_string()))?;
     if !dirs.bin_dir.join(LOOPBACK).exists() {
         tracing::warn!(
@@ -84,7 +86,7 @@ pub(crate) fn uninstall(dirs: &CniDirs, socket: &Path) -> io::Result<()> {
     if installed_socket(dirs).is_some_and(|other| other != socket) {
         return Ok(());
     }
-    for path in [dirs.conf_dir.join(CONFLIST), dirs.bin_dir.join(PLUGIN)] {
+    for path in [dirs.conf_dir.join(CONFLIST), dirs.bin_dir.join(PLUGIN.name)] {
         match fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -104,7 +106,7 @@ mod tests {
         for _ in 0..2 {
             install(&dirs, Path::new("/usr/bin/corten"), Path::new("/run/corten/cni.sock")).expect("installed");
         }
-        assert_eq!(fs::read_link(dirs.bin_dir.join(PLUGIN)).expect("a link"), Path::new("/usr/bin/corten"));
+        assert_eq!(fs::read_link(dirs.bin_dir.join(PLUGIN.name)).expect("a link"), Path::new("/usr/bin/corten"));
         let settings = fs::read_to_string(dirs.conf_dir.join(CONFLIST)).expect("settings");
         assert!(settings.contains(r#""socket":"/run/corten/cni.sock""#), "{settings}");
         for _ in 0..2 {

@@ -3,7 +3,6 @@
 //! Protocol: the CNI specification, version 0.4.0,
 //! <https://github.com/containernetworking/cni/blob/spec-v0.4.0/SPEC.md>.
 
-use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
@@ -24,12 +23,6 @@ const IPV6_GATEWAY: &str = "fe80::1";
 /// CNI error codes: invalid network configuration, and try again later.
 const INVALID: u32 = 7;
 const TRY_AGAIN: u32 = 11;
-
-/// Returns whether this process was invoked as the plugin. `name` is `argv[0]`.
-#[must_use]
-pub fn is_plugin(name: Option<&OsStr>) -> bool {
-    name.and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == PLUGIN)
-}
 
 /// CNI parameters from the environment.
 #[derive(Debug, Default)]
@@ -207,12 +200,5 @@ mod tests {
             assert_eq!(run(&env, settings, &daemon_down).err().map(|error| error.code), Some(INVALID), "{env:?}");
         }
         assert!(run(&cni_env("VERSION"), "", &daemon_down).is_ok());
-    }
-
-    #[test]
-    fn plugin_mode_is_selected_by_executable_name() {
-        let is = |name: &str| is_plugin(Some(OsStr::new(name)));
-        assert!(is("/opt/cni/bin/corten-cni") && is("corten-cni"));
-        assert!(!is("corten") && !is("/x/corten-cni/corten") && !is_plugin(None));
     }
 }

@@ -89,8 +89,8 @@ impl ProxyProcess {
         let logs = open_log_directory(&config.data_dir)
             .inspect_err(|error| tracing::warn!(%error, "cannot create the directory of the ingress access log"));
         let launch = Launch {
-            name: PROXY_PROGRAM,
-            program: &config.program,
+            program: PROXY_PROGRAM,
+            binary: &config.program,
             copy_dir: Some(&config.data_dir),
             stdin: listener,
             move_to_cgroup: &config.move_to_cgroup,

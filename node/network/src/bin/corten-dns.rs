@@ -3,7 +3,7 @@
 
 fn main() -> std::process::ExitCode {
     match std::env::args_os().next() {
-        Some(name) if name == corten_network::WIREGUARD_PROGRAM => corten_network::wireguard_main(),
+        Some(name) if corten_network::WIREGUARD_PROGRAM.is_named(&name) => corten_network::wireguard_main(),
         _ => corten_network::dns_main(),
     }
 }

@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use corten_base::Program;
 use corten_supervisor::Process;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -16,8 +17,8 @@ use super::handler::Handler;
 use super::protocol::{READY, Setup, Sockets, Update, lock_file, retire};
 use super::server;
 
-/// The `argv[0]` with which a program must call [`dns_main`].
-pub const DNS_PROGRAM: &str = "corten-dns";
+/// The program that runs [`dns_main`].
+pub const DNS_PROGRAM: Program = Program::detached("corten-dns");
 
 type Feed = BufReader<UnixStream>;
 

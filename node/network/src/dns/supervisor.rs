@@ -96,8 +96,8 @@ impl<'a> Supervisor<'a> {
     async fn start(&self, program: &Path, sockets: &Sockets) -> io::Result<Process> {
         let (feed, stdin) = UnixStream::pair()?;
         let launch = Launch {
-            name: DNS_PROGRAM,
-            program,
+            program: DNS_PROGRAM,
+            binary: program,
             copy_dir: None,
             stdin: stdin.into_std()?.into(),
             move_to_cgroup: &self.state.config.processes.move_to_cgroup,

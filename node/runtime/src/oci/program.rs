@@ -1,10 +1,9 @@
 //! Runs the shim binary, which creates one process and exits.
 
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::{fs, io};
 
-use corten_shim::bundle::{PROCESS_FILE, PROGRAM, Process, RESPONSE_FILE, Response};
+use corten_shim::bundle::{PROCESS_FILE, Process, RESPONSE_FILE, Response};
 
 use crate::shim;
 
@@ -15,7 +14,7 @@ pub(super) fn run(dir: &Path, process: &Process) -> Result<i32, String> {
     fs::write(dir.join(PROCESS_FILE), serde_json::to_vec(process).map_err(|error| error.to_string())?)
         .map_err(failed)?;
     let program = shim::executable().map_err(failed)?;
-    let status = program.command().arg0(PROGRAM).arg(dir).env_clear().status().map_err(failed)?;
+    let status = shim::OCI_PROGRAM.command(program.path()).arg(dir).env_clear().status().map_err(failed)?;
     let response =
         fs::read(dir.join(RESPONSE_FILE)).map_err(|_| format!("the shim exited without a response: {status}"))?;
     match serde_json::from_slice(&response) {

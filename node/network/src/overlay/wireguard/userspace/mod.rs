@@ -10,6 +10,7 @@ mod supervisor;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use corten_base::Program;
 use serde::{Deserialize, Serialize};
 
 pub use self::process::wireguard_main;
@@ -17,8 +18,8 @@ pub(crate) use self::supervisor::{Supervisor, stop_process};
 use super::device::Device;
 use super::keys::Secret;
 
-/// The `argv[0]` with which a program must call [`wireguard_main`].
-pub const WIREGUARD_PROGRAM: &str = "corten-wg";
+/// The program that runs [`wireguard_main`].
+pub const WIREGUARD_PROGRAM: Program = Program::detached("corten-wg");
 
 const MAX_MESSAGE_BYTES: u64 = 16 << 20;
 

@@ -69,8 +69,8 @@ impl Supervisor {
         }
         let (stream, stdin) = UnixStream::pair()?;
         let launch = Launch {
-            name: WIREGUARD_PROGRAM,
-            program: &config.processes.program,
+            program: WIREGUARD_PROGRAM,
+            binary: &config.processes.program,
             copy_dir: Some(&config.data_dir),
             stdin: stdin.into_std()?.into(),
             move_to_cgroup: &config.processes.move_to_cgroup,
