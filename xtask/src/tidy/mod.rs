@@ -1,8 +1,10 @@
-//! `cargo xtask tidy`: checks the layering of the crates and of their modules, and their test targets.
+//! `cargo xtask tidy`: checks the layering of the crates and of their modules, their test targets, and that
+//! the product has no second copy of a shared mechanism.
 
 mod client;
 mod crates;
 mod modules;
+mod strings;
 mod test_targets;
 mod tokens;
 
@@ -22,6 +24,7 @@ pub(crate) fn check() -> Result<()> {
         let mut files = target.files()?;
         files.retain(|file| !file.is_test);
         violations.extend(modules::violation(&files));
+        violations.extend(files.iter().flat_map(strings::violations));
     }
     ensure!(violations.is_empty(), "the workspace is not tidy:\n  {}", violations.join("\n  "));
     Ok(())
