@@ -3,7 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::family::{first_address, in_range, ipv4, last_address, nth_address, to_number};
+use corten_api::api::core::v1::Node;
+
+use crate::family::{first_address, in_range, ipv4, last_address, nth_address, parse_range, to_number};
 use crate::{IpFamily, Range};
 
 /// The addresses of a pod.
@@ -127,6 +129,13 @@ pub(crate) fn gateway(range: Range) -> Option<IpAddr> {
 /// Returns the first and last pod address of an IPv4 range, excluding the network, gateway and broadcast addresses.
 fn bounds(range: Range) -> Option<(u32, u32)> {
     Some((ipv4(gateway(range)?)?.to_bits() + 1, ipv4(last_address(range))?.to_bits() - 1))
+}
+
+/// The pod CIDR of a family, without host bits. `None` also if it is too small to hold a pod.
+pub(crate) fn pod_range(node: &Node, family: IpFamily) -> Option<Range> {
+    let spec = node.spec.as_ref()?;
+    let ranges = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).filter_map(|cidr| parse_range(cidr));
+    family.find_range(ranges.filter(|range| gateway(*range).is_some()))
 }
 
 #[cfg(test)]

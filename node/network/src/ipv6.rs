@@ -4,17 +4,16 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::Problem;
+use crate::problems::{NO_IPV6, Problem};
 
 const SETTINGS: &str = "/proc/sys/net/ipv6/conf";
 /// The kernel removes IPv6 from a link with a smaller MTU.
 pub(crate) const MIN_MTU: u32 = 1280;
-pub(crate) const UNAVAILABLE: &str = "IPv6Unavailable";
 
 /// Reports a kernel without IPv6.
 pub(crate) fn check_support() -> Option<Problem> {
     (!Path::new(SETTINGS).exists()).then(|| Problem {
-        reason: UNAVAILABLE,
+        reason: NO_IPV6,
         message: "the kernel has no IPv6, so this node's pods have only IPv4, and cannot use IPv6 Services".to_owned(),
         remedy: "remove ipv6.disable=1 from the kernel's command line and from /etc/modprobe.d, and reboot".to_owned(),
     })
@@ -41,14 +40,15 @@ pub(crate) fn disable(link: &str) {
 ///
 /// That makes the kernel delete the routes from router advertisements, and ignore further ones, on each link whose
 /// `accept_ra` is not 2. So the links that accept them now, and those that are yet to appear, get that value first.
-pub(crate) fn enable_forwarding() -> io::Result<()> {
+/// The links whose names start with `own_prefix` do not.
+pub(crate) fn enable_forwarding(own_prefix: &str) -> io::Result<()> {
     if get("all", "forwarding")? != "0" {
         return Ok(());
     }
     for entry in fs::read_dir(SETTINGS)? {
         let link = entry?.file_name().to_string_lossy().into_owned();
         let has = |name, value| get(&link, name).is_ok_and(|found| found == value);
-        if !link.starts_with(crate::links::PREFIX) && has("accept_ra", "1") && has("forwarding", "0") {
+        if !link.starts_with(own_prefix) && has("accept_ra", "1") && has("forwarding", "0") {
             set(&link, "accept_ra", "2")?;
         }
     }

@@ -18,10 +18,10 @@ use std::path::{Path, PathBuf};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::family::{ipv4, single};
-use crate::host::Uplink;
 use crate::ipam::PodAddresses;
 use crate::netlink::{Batch, Socket, first_error};
 use crate::routing::{self, Link, Mac, Setting, Via};
+use crate::uplink::Uplink;
 use crate::{IpFamily, ipv6};
 
 /// Default gateways of every pod.

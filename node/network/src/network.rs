@@ -15,11 +15,12 @@ use tracing::Instrument;
 use crate::family::cidr;
 use crate::ipam::PodAddresses;
 use crate::netlink::Socket;
-use crate::reconcile::{self, State};
-use crate::services::host_ports::HostPort;
+use crate::processes::{DNS_SOCKET, WIREGUARD_SOCKET};
+use crate::services::listeners;
+use crate::state::State;
 use crate::{
-    Bridges, Config, Error, IpFamily, Problem, Range, UnreachableNode, bridge, firewall, host, links, overlay, policy,
-    policy_routing, probe, resolvers, services,
+    Bridges, Config, Error, HostPort, IpFamily, Problem, Protocol, Range, UnreachableNode, bridge, dns, firewall, host,
+    ipv6, links, overlay, policy, policy_routing, probe, reconcile, services,
 };
 
 /// How long `attach` waits for the node's pod CIDR to be assigned.
@@ -30,6 +31,7 @@ const SERVICES_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node's network.
 pub struct Network {
     state: Arc<State>,
+    policy: Arc<policy::Enforcer>,
     ranges: watch::Sender<Vec<Range>>,
     bridges: Bridges,
 }
@@ -61,7 +63,12 @@ impl Network {
             let Problem { message, remedy, .. } = services::problem(&error);
             Error { message: format!("{message}; {remedy}") }
         })?;
-        Ok(Arc::new(Self { bridges: Bridges::new(Arc::clone(&state)), state, ranges: watch::Sender::default() }))
+        Ok(Arc::new(Self {
+            bridges: Bridges::new(Arc::clone(&state)),
+            state,
+            policy: Arc::default(),
+            ranges: watch::Sender::default(),
+        }))
     }
 
     /// The networks of Docker containers.
@@ -80,7 +87,8 @@ impl Network {
         let addresses = self.addresses_for(pod_uid).await?;
         let address = addresses.ipv4;
         tracing::debug!(%address, "allocated pod IP");
-        policy::admit(&self.state, pod_uid, address)
+        self.policy
+            .admit(pod_uid, address)
             .await
             .map_err(|error| Error::cannot(format_args!("apply the network policies of pod {pod_uid}"), error))?;
         tracing::debug!("network policies are in place");
@@ -102,9 +110,12 @@ impl Network {
     pub async fn add_resolver(&self, pod_uid: &str, namespace: &str, resolver: &Resolver) -> Result<(), Error> {
         let state = Arc::clone(&self.state);
         let owned = (pod_uid.to_owned(), namespace.to_owned(), resolver.clone());
-        try_blocking(move || resolvers::add(&state, &owned.0, &owned.1, &owned.2))
-            .await
-            .map_err(|error| Error::cannot(format_args!("redirect 127.0.0.11 in pod {pod_uid}"), error))
+        try_blocking(move || {
+            let attachment = state.attachment(&owned.0).ok_or_else(|| std::io::Error::other("it has no link"))?;
+            state.resolvers.add(&owned.0, attachment, &owned.1, &owned.2)
+        })
+        .await
+        .map_err(|error| Error::cannot(format_args!("redirect 127.0.0.11 in pod {pod_uid}"), error))
     }
 
     /// Replaces the host ports of an attached pod. They are closed when the pod is detached.
@@ -132,13 +143,21 @@ impl Network {
     /// Whether a program in an attached pod listens on one of these TCP ports, or on any if there are none; `None` if that cannot be determined.
     pub async fn is_listening(&self, pod_uid: &str, ports: &[u16]) -> Option<bool> {
         let (pod, ports, state) = (pod_uid.to_owned(), ports.to_vec(), Arc::clone(&self.state));
-        corten_base::blocking(move || state.is_listening(&pod, &ports)).await.ok()?
+        corten_base::blocking(move || in_pod(&state, &pod, || listeners::has_tcp_listener(&ports))).await.ok()?
     }
 
     /// Lists the TCP and the UDP listeners of an attached pod, or of the node. Each is `None` if the kernel cannot.
     pub async fn sockets(&self, pod_uid: Option<String>) -> Option<[Option<Vec<SocketAddr>>; 2]> {
         let state = Arc::clone(&self.state);
-        corten_base::blocking(move || state.sockets(pod_uid.as_deref())).await.ok()?
+        let list = || {
+            Ok([Protocol::Tcp, Protocol::Udp].map(|protocol| {
+                let all = listeners::all(protocol).ok()?;
+                Some(all.into_iter().filter(|socket| socket.ip() != dns::EMBEDDED_DNS).collect())
+            }))
+        };
+        corten_base::blocking(move || pod_uid.map_or_else(|| list().ok(), |pod| in_pod(&state, &pod, list)))
+            .await
+            .ok()?
     }
 
     fn check_host_ip(&self, address: IpAddr) -> Result<(), String> {
@@ -187,7 +206,7 @@ impl Network {
         .await
         .map_err(|error| Error::cannot(format_args!("disconnect pod {pod_uid}"), error))?;
         self.state.addresses.lock().release(pod_uid);
-        policy::release(&self.state, pod_uid);
+        self.policy.release();
         tracing::debug!(uid = pod_uid, "removed pod link and released its IP");
         Ok(())
     }
@@ -209,7 +228,7 @@ impl Network {
         for link in removed {
             self.expose(&link.alias, &[])?;
             self.state.addresses.lock().release(&link.alias);
-            policy::release(&self.state, &link.alias);
+            self.policy.release();
         }
         Ok(())
     }
@@ -244,13 +263,13 @@ impl Network {
 
     /// Makes [`Self::attach`] wait until [`Self::run`] has applied the network policies. Call it before the first attach.
     pub fn expect_run(&self) {
-        self.state.policy.expect_run();
+        self.policy.expect_run();
     }
 
     /// Reconciles service rules, DNS, routes, the overlay and the firewall until `cancel` fires. All of them stay
     /// in place afterwards.
     pub async fn run(&self, informers: &Informers, cancel: CancellationToken) -> Result<(), Error> {
-        let result = cancel.run_until_cancelled(Box::pin(reconcile::run(&self.state, informers))).await;
+        let result = cancel.run_until_cancelled(Box::pin(reconcile::run(&self.state, &self.policy, informers))).await;
         result.unwrap_or(Ok(())).map_err(|error| Error::cannot("watch the kernel's network state", error))
     }
 
@@ -262,8 +281,8 @@ impl Network {
     /// Replaces the DNS server, without a gap, by one that runs from a copy of its program. Needs [`Self::run`].
     pub async fn run_dns_from(&self, program: std::path::PathBuf) -> Result<(), Error> {
         let (done, replaced) = tokio::sync::oneshot::channel();
-        *self.state.dns_replacement.lock() = Some(crate::dns::Replacement { program, done });
-        self.state.names_changed.notify_one();
+        *self.state.dns.replacement.lock() = Some(dns::Replacement { program, done });
+        self.state.dns.names_changed.notify_one();
         replaced.await.map_err(|_| Error::cannot("replace the DNS server", "its successor did not start"))
     }
 
@@ -297,6 +316,11 @@ impl Network {
     }
 }
 
+/// Runs `read` in the network namespace of an attached pod. Blocks.
+fn in_pod<T: Send>(state: &State, pod: &str, read: impl FnOnce() -> std::io::Result<T> + Send) -> Option<T> {
+    links::in_namespace(&state.attachment(pod)?.1.open().ok()?, read).ok()
+}
+
 /// Removes what an earlier process has set up for IPv6. The table that shows that there is any goes last. Blocks.
 fn remove_ipv6() -> std::io::Result<()> {
     host::remove_ipv6()?;
@@ -321,4 +345,22 @@ pub async fn purge() -> Result<(), Error> {
         .await
         .map_err(|error| Error::cannot("remove the network policy rules", error))?;
     try_blocking(firewall::purge).await.map_err(|error| Error::cannot("remove the firewall rules", error))
+}
+
+/// Lists the problems that a cluster with these pod CIDRs would have in the current network namespace. Changes nothing
+/// and needs no running cluster. Blocks.
+#[must_use]
+pub fn diagnose(cluster_ranges: &[Range], manage_firewall: bool) -> Vec<Problem> {
+    let missing_ipv6 = cluster_ranges.iter().any(|range| range.0.is_ipv6()).then(ipv6::check_support).flatten();
+    let ranges = Vec::from_iter(cluster_ranges.iter().copied().filter(|it| it.0.is_ipv4() || missing_ipv6.is_none()));
+    if let Err(error) = ranges.iter().try_for_each(|range| services::check_support(*range)) {
+        return vec![services::problem(&error)];
+    }
+    host::diagnose().into_iter().chain(firewall::diagnose(ranges, manage_firewall)).chain(missing_ipv6).collect()
+}
+
+/// Kills the processes of a run directory, and removes their files.
+pub async fn stop_processes(run_dir: &Path) -> std::io::Result<()> {
+    overlay::wireguard::stop_process(&run_dir.join(WIREGUARD_SOCKET)).await;
+    dns::stop(&run_dir.join(DNS_SOCKET)).await
 }

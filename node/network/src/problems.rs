@@ -1,8 +1,16 @@
 //! Faults that the network cannot or may not repair.
 
+use std::time::Duration;
+
 use tokio::sync::watch;
 
-use crate::{Range, firewall, host, ipv6, services};
+/// The time after which a loop that has failed tries again.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(crate) const UNENCRYPTED: &str = "OverlayUnencrypted";
+pub(crate) const ADDRESS_OVERLAP: &str = "NodeAddressOverlap";
+pub(crate) const NO_IPV6: &str = "IPv6Unavailable";
+pub(crate) const NO_IPV6_TO_PEER: &str = "PeerUnreachableOverIPv6";
 
 /// A fault that keeps pods from resolving names or reaching Services.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,20 +27,8 @@ impl Problem {
     /// Whether pods reach each other in spite of it.
     #[must_use]
     pub fn is_warning(&self) -> bool {
-        crate::overlay::WARNINGS.contains(&self.reason) || self.reason == ipv6::UNAVAILABLE
+        [UNENCRYPTED, ADDRESS_OVERLAP, NO_IPV6, NO_IPV6_TO_PEER].contains(&self.reason)
     }
-}
-
-/// Lists the problems that a cluster with these pod CIDRs would have in the current network namespace. Changes nothing
-/// and needs no running cluster. Blocks.
-#[must_use]
-pub fn diagnose(cluster_ranges: &[Range], manage_firewall: bool) -> Vec<Problem> {
-    let missing_ipv6 = cluster_ranges.iter().any(|range| range.0.is_ipv6()).then(ipv6::check_support).flatten();
-    let ranges = Vec::from_iter(cluster_ranges.iter().copied().filter(|it| it.0.is_ipv4() || missing_ipv6.is_none()));
-    if let Err(error) = ranges.iter().try_for_each(|range| services::check_support(*range)) {
-        return vec![services::problem(&error)];
-    }
-    host::diagnose().into_iter().chain(firewall::diagnose(ranges, manage_firewall)).chain(missing_ipv6).collect()
 }
 
 /// A reconcile loop that reports problems.

@@ -1,15 +1,11 @@
 //! The processes that outlive the daemon: the DNS server, and WireGuard where the kernel lacks it.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use corten_supervisor::MoveToCgroup;
 
-use crate::dns;
-use crate::overlay::wireguard;
-
-const DNS_SOCKET: &str = "dns.sock";
-const WIREGUARD_SOCKET: &str = "wg.sock";
+pub(crate) const DNS_SOCKET: &str = "dns.sock";
+pub(crate) const WIREGUARD_SOCKET: &str = "wg.sock";
 
 /// How to run them.
 #[derive(Clone)]
@@ -35,10 +31,4 @@ impl Processes {
     pub fn wireguard_socket(&self) -> PathBuf {
         self.run_dir.join(WIREGUARD_SOCKET)
     }
-}
-
-/// Kills the processes of a run directory, and removes their files.
-pub async fn stop_processes(run_dir: &Path) -> io::Result<()> {
-    wireguard::stop_process(&run_dir.join(WIREGUARD_SOCKET)).await;
-    dns::stop(&run_dir.join(DNS_SOCKET)).await
 }

@@ -13,17 +13,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use corten_api::api::core::v1::Namespace as ApiNamespace;
 use corten_api::pod_options::Resolver;
 use corten_client::Informers;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::dns::{Client, Clients, EMBEDDED_DNS};
+use crate::dns::{self, Client, Clients, EMBEDDED_DNS};
 use crate::family::{ipv4, single};
 use crate::links::{self, Namespace};
 use crate::netlink::{Batch, Socket, first_error};
 use crate::nftables::expressions::REGISTER;
 use crate::nftables::{IP, NEW_TABLE, Transaction};
-use crate::reconcile::{RETRY_DELAY, State};
-use crate::{IpFamily, routing};
+use crate::problems::RETRY_DELAY;
+use crate::service_cache::ServiceCache;
+use crate::{Config, IpFamily, routing};
 
 const DNS_TABLE: &str = "corten-resolver";
 const ADDRESS_TABLE: &str = "corten-addresses";
@@ -33,8 +34,11 @@ const LOOPBACK_LINK: u32 = 1;
 type Redirects = BTreeMap<Ipv4Addr, Ipv4Addr>;
 
 /// The pods that have such rules.
-#[derive(Default)]
 pub(crate) struct Resolvers {
+    clients: Clients,
+    dns_address: Ipv4Addr,
+    dns: Arc<dns::Signals>,
+    services: Arc<RwLock<ServiceCache>>,
     pods: Mutex<HashMap<String, Pod>>,
     /// The Services and the namespaces are known.
     is_synced: AtomicBool,
@@ -49,98 +53,112 @@ struct Pod {
     written: Option<Redirects>,
 }
 
-/// Gives an attached pod its view of DNS. Idempotent. Blocks.
-pub(crate) fn add(state: &State, uid: &str, namespace: &str, resolver: &Resolver) -> io::Result<()> {
-    let (address, netns) = state.attachment(uid).ok_or_else(|| io::Error::other("it has no link"))?;
-    let client = Client {
-        pod: uid.to_owned(),
-        namespace: namespace.to_owned(),
-        networks: resolver.networks.keys().cloned().collect(),
-        servers: resolver.servers.clone(),
-        is_internal: resolver.internal == Some(true),
-        netns,
-    };
-    Clients::beside(&state.config.processes.dns_socket()).set(address, &client)?;
-    let own_addresses: Vec<Ipv4Addr> = resolver.networks.values().flatten().copied().collect();
-    configure(&client.netns, address, &own_addresses)?;
-    write_table(&client.netns, DNS_TABLE, &[(EMBEDDED_DNS, state.config.dns_address)].into())?;
-    let mut pods = state.resolvers.pods.lock();
-    let pod = pods.entry(uid.to_owned()).insert_entry(Pod { client, own_addresses, written: None }).into_mut();
-    if state.resolvers.is_synced.load(Ordering::Acquire) { update(state, pod) } else { Ok(()) }
-}
-
-/// Removes the record of an address, unless it is that of the pod `keep`. Blocks.
-pub(crate) fn release(state: &State, address: Ipv4Addr, keep: Option<&str>) -> io::Result<()> {
-    let clients = Clients::beside(&state.config.processes.dns_socket());
-    let Some(client) = clients.get(address.into()).filter(|client| Some(&*client.pod) != keep) else { return Ok(()) };
-    state.resolvers.pods.lock().remove(&client.pod);
-    clients.remove(address)
-}
-
-/// Restores the route that a pod loses with its link. Blocks.
-pub(crate) fn repair(state: &State, uid: &str, address: Ipv4Addr) -> io::Result<()> {
-    state.resolvers.pods.lock().get(uid).map_or(Ok(()), |pod| configure(&pod.client.netns, address, &[]))
-}
-
-/// Stops the updates until the Services are known again.
-pub(crate) fn suspend(state: &State) {
-    state.resolvers.is_synced.store(false, Ordering::Release);
-}
-
-/// Adds the namespaces to the synced Services, if any of those is on a network. Returns whether it did.
-pub(crate) async fn watch_namespaces(state: &Arc<State>, informers: &Informers) -> bool {
-    if !state.services.read().has_members() {
-        return false;
+impl Resolvers {
+    pub(crate) fn new(config: &Config, services: Arc<RwLock<ServiceCache>>, dns: Arc<dns::Signals>) -> Self {
+        let (clients, dns_address) = (Clients::beside(&config.processes.dns_socket()), config.dns_address);
+        let (pods, is_synced, changed) = Default::default();
+        Self { clients, dns_address, dns, services, pods, is_synced, changed }
     }
-    let namespaces = informers.get::<ApiNamespace>();
-    let shared = Arc::clone(state);
-    namespaces.on_change(move |before, after| {
-        if shared.services.write().set_namespace(before, after) {
-            shared.names_changed.notify_one();
-            shared.resolvers.changed.notify_one();
-        }
-    });
-    namespaces.synced().await;
-    true
-}
 
-/// Keeps the addresses of all pods current. `has_namespaces` is the result of [`watch_namespaces`].
-pub(crate) async fn run(state: &Arc<State>, informers: &Informers, mut has_namespaces: bool) -> Infallible {
-    state.resolvers.is_synced.store(true, Ordering::Release);
-    loop {
-        has_namespaces = has_namespaces || watch_namespaces(state, informers).await;
-        let shared = Arc::clone(state);
-        let update_all = move || {
-            let results: Vec<_> = shared.resolvers.pods.lock().values_mut().map(|pod| update(&shared, pod)).collect();
-            results.into_iter().collect::<io::Result<()>>()
+    /// Gives an attached pod its view of DNS. Idempotent. Blocks.
+    pub(crate) fn add(
+        &self,
+        uid: &str,
+        (address, netns): (Ipv4Addr, Namespace),
+        namespace: &str,
+        resolver: &Resolver,
+    ) -> io::Result<()> {
+        let client = Client {
+            pod: uid.to_owned(),
+            namespace: namespace.to_owned(),
+            networks: resolver.networks.keys().cloned().collect(),
+            servers: resolver.servers.clone(),
+            is_internal: resolver.internal == Some(true),
+            netns,
         };
-        match corten_base::try_blocking(update_all).await {
-            Ok(()) => state.resolvers.changed.notified().await,
-            Err(error) => {
-                tracing::warn!(%error, "cannot update the fixed addresses of a network");
-                tokio::time::sleep(RETRY_DELAY).await;
+        self.clients.set(address, &client)?;
+        let own_addresses: Vec<Ipv4Addr> = resolver.networks.values().flatten().copied().collect();
+        configure(&client.netns, address, &own_addresses)?;
+        write_table(&client.netns, DNS_TABLE, &[(EMBEDDED_DNS, self.dns_address)].into())?;
+        let mut pods = self.pods.lock();
+        let pod = pods.entry(uid.to_owned()).insert_entry(Pod { client, own_addresses, written: None }).into_mut();
+        if self.is_synced.load(Ordering::Acquire) { self.update(pod) } else { Ok(()) }
+    }
+
+    /// Removes the record of an address, unless it is that of the pod `keep`. Blocks.
+    pub(crate) fn release(&self, address: Ipv4Addr, keep: Option<&str>) -> io::Result<()> {
+        let Some(client) = self.clients.get(address.into()).filter(|client| Some(&*client.pod) != keep) else {
+            return Ok(());
+        };
+        self.pods.lock().remove(&client.pod);
+        self.clients.remove(address)
+    }
+
+    /// Restores the route that a pod loses with its link. Blocks.
+    pub(crate) fn repair(&self, uid: &str, address: Ipv4Addr) -> io::Result<()> {
+        self.pods.lock().get(uid).map_or(Ok(()), |pod| configure(&pod.client.netns, address, &[]))
+    }
+
+    /// Stops the updates until the Services are known again.
+    pub(crate) fn suspend(&self) {
+        self.is_synced.store(false, Ordering::Release);
+    }
+
+    /// Adds the namespaces to the synced Services, if any of those is on a network. Returns whether it did.
+    pub(crate) async fn watch_namespaces(self: &Arc<Self>, informers: &Informers) -> bool {
+        if !self.services.read().has_members() {
+            return false;
+        }
+        let namespaces = informers.get::<ApiNamespace>();
+        let shared = Arc::clone(self);
+        namespaces.on_change(move |before, after| {
+            if shared.services.write().set_namespace(before, after) {
+                shared.dns.names_changed.notify_one();
+                shared.changed.notify_one();
+            }
+        });
+        namespaces.synced().await;
+        true
+    }
+
+    /// Keeps the addresses of all pods current. `has_namespaces` is the result of [`Self::watch_namespaces`].
+    pub(crate) async fn run(self: &Arc<Self>, informers: &Informers, mut has_namespaces: bool) -> Infallible {
+        self.is_synced.store(true, Ordering::Release);
+        loop {
+            has_namespaces = has_namespaces || self.watch_namespaces(informers).await;
+            let shared = Arc::clone(self);
+            let update_all = move || {
+                let results: Vec<_> = shared.pods.lock().values_mut().map(|pod| shared.update(pod)).collect();
+                results.into_iter().collect::<io::Result<()>>()
+            };
+            match corten_base::try_blocking(update_all).await {
+                Ok(()) => self.changed.notified().await,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot update the fixed addresses of a network");
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
             }
         }
     }
-}
 
-fn update(state: &State, pod: &mut Pod) -> io::Result<()> {
-    let mut wanted = Redirects::new();
-    let cache = state.services.read();
-    for (key, _, member) in cache.members(&pod.client.namespace, &pod.client.networks) {
-        let address = member.address.filter(|address| !pod.own_addresses.contains(address));
-        if let Some((address, cluster_ip)) =
-            address.zip(cache.get(key).and_then(|service| ipv4(service.cluster_ip(IpFamily::V4)?)))
-        {
-            wanted.entry(address).or_insert(cluster_ip);
+    fn update(&self, pod: &mut Pod) -> io::Result<()> {
+        let mut wanted = Redirects::new();
+        let cache = self.services.read();
+        for (key, _, member) in cache.members(&pod.client.namespace, &pod.client.networks) {
+            let address = member.address.filter(|address| !pod.own_addresses.contains(address));
+            if let Some((address, cluster_ip)) =
+                address.zip(cache.get(key).and_then(|service| ipv4(service.cluster_ip(IpFamily::V4)?)))
+            {
+                wanted.entry(address).or_insert(cluster_ip);
+            }
         }
+        drop(cache);
+        if pod.written.as_ref() != Some(&wanted) {
+            write_table(&pod.client.netns, ADDRESS_TABLE, &wanted)?;
+            pod.written = Some(wanted);
+        }
+        Ok(())
     }
-    drop(cache);
-    if pod.written.as_ref() != Some(&wanted) {
-        write_table(&pod.client.netns, ADDRESS_TABLE, &wanted)?;
-        pod.written = Some(wanted);
-    }
-    Ok(())
 }
 
 /// Adds the pod's fixed addresses. Its queries get its own address as their source, so that they can leave it.

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 
 use super::{Bridge, Desired, Endpoint, ipv6};
-use crate::host::Uplink;
 use crate::links::{disable_ipv6_autoconf, hashed_name, in_namespace};
 use crate::netlink::{Attributes, Batch, Socket, first_error};
 use crate::routing::{self, ACK, CREATE, Link, Mac, REPLACE, Setting, link_header};
+use crate::uplink::Uplink;
 use crate::{Config, IpFamily};
 
 pub(super) const BRIDGE_PREFIX: &str = "corten-b";

@@ -29,7 +29,7 @@ use self::ports::Reservation;
 pub use self::ports::{PortRequest, PublishedPort};
 use self::table::{Contents, Table};
 use crate::netlink::Socket;
-use crate::reconcile::State;
+use crate::state::State;
 use crate::{EmbeddedDns, Error, IpFamily, Names, dns, routing};
 
 /// An IPv4 range: network address and prefix length.

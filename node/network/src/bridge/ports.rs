@@ -10,7 +10,7 @@ use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::proxy::Proxy;
-use crate::reconcile::State;
+use crate::state::State;
 use crate::{Error, Protocol};
 
 /// Attempts to get a port from the kernel that the cluster does not use.

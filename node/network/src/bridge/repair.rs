@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::links::{self, BRIDGE_PREFIX, BridgeLink};
 use super::{Bridges, Shared, table};
 use crate::netlink::{Events, Message, Socket, attribute, text};
-use crate::reconcile::RETRY_DELAY;
+use crate::problems::RETRY_DELAY;
 use crate::routing;
 
 /// The repair task. It ends when this is dropped.

@@ -24,8 +24,7 @@ pub(crate) use clients::{Client, Clients};
 pub use embedded::{EMBEDDED_DNS, EmbeddedDns, Names};
 pub(crate) use forward::Forwarder;
 pub use process::{DNS_PROGRAM, dns_main};
-pub(crate) use supervisor::stop;
-pub(crate) use supervisor::{Replacement, Supervisor};
+pub(crate) use supervisor::{Replacement, Signals, Supervisor, stop};
 
 /// The port that clients use.
 pub(crate) const PORT: u16 = 53;

@@ -3,23 +3,23 @@
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use corten_client::Key;
 use corten_supervisor::{Launch, Process};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::DNS_PROGRAM;
 use super::clients::{Clients, ignore_missing};
 use super::protocol::{PORTS, READY, Setup, Sockets, Update, close, fetch_sockets, lock_file};
 use super::records::Zone;
-use crate::Problem;
-use crate::problems::Source;
-use crate::reconcile::State;
+use crate::Config;
+use crate::problems::{Problem, Problems, Source};
 use crate::service_cache::ServiceCache;
 
 const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,6 +27,17 @@ const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for a replaced server to finish its queries.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the supervisor shares with the rest of the network.
+#[derive(Default)]
+pub(crate) struct Signals {
+    /// Signals that the server's records are outdated.
+    pub(crate) names_changed: Notify,
+    /// The port on which the server listens; 0 until it is bound.
+    pub(crate) port: AtomicU16,
+    /// A pending request, announced through `names_changed`.
+    pub(crate) replacement: Mutex<Option<Replacement>>,
+}
 
 /// A request to run the server from another file. `done` is dropped on failure.
 pub(crate) struct Replacement {
@@ -47,15 +58,25 @@ pub(crate) async fn stop(control_socket: &Path) -> io::Result<()> {
 }
 
 pub(crate) struct Supervisor<'a> {
-    state: &'a State,
+    config: &'a Config,
+    signals: &'a Signals,
+    problems: &'a Problems,
+    /// Notified when the port has changed.
+    rules_changed: &'a Notify,
     cache: &'a RwLock<ServiceCache>,
     sockets: io::Result<Sockets>,
 }
 
 impl<'a> Supervisor<'a> {
     /// Obtains the listening sockets, so that the first service rules have the port.
-    pub(crate) async fn open(state: &'a State, cache: &'a RwLock<ServiceCache>) -> Self {
-        Self { state, cache, sockets: listen(state).await }
+    pub(crate) async fn open(
+        config: &'a Config,
+        signals: &'a Signals,
+        problems: &'a Problems,
+        rules_changed: &'a Notify,
+        cache: &'a RwLock<ServiceCache>,
+    ) -> Self {
+        Self { config, signals, problems, rules_changed, cache, sockets: listen(config, signals, rules_changed).await }
     }
 
     /// Keeps a server running. The server outlives this future. The service cache must be synced.
@@ -70,20 +91,20 @@ impl<'a> Supervisor<'a> {
                     (format!("the DNS server process failed: {error}"), remedy.to_owned())
                 }
                 Err(error) => (
-                    format!("cannot listen for DNS on {}: {error}", self.state.config.dns_address),
+                    format!("cannot listen for DNS on {}: {error}", self.config.dns_address),
                     format!("free one of the ports {} to {} for UDP and TCP", PORTS.start(), PORTS.end()),
                 ),
             };
-            self.state.problems.report(Source::Dns, [Problem { reason: "DNSUnavailable", message, remedy }]);
+            self.problems.report(Source::Dns, [Problem { reason: "DNSUnavailable", message, remedy }]);
             tokio::time::sleep_until(next_start).await;
             if self.sockets.is_err() {
-                self.sockets = listen(self.state).await;
+                self.sockets = listen(self.config, self.signals, self.rules_changed).await;
             }
         }
     }
 
     async fn supervise(&self, sockets: &Sockets) -> io::Result<Infallible> {
-        let mut server = self.start(&self.state.config.processes.program, sockets).await?;
+        let mut server = self.start(&self.config.processes.program, sockets).await?;
         loop {
             let Replacement { program, done } = self.send_updates(&mut server).await?;
             let successor = self.start(&program, sockets).await?;
@@ -100,7 +121,7 @@ impl<'a> Supervisor<'a> {
             binary: program,
             copy_dir: None,
             stdin: stdin.into_std()?.into(),
-            move_to_cgroup: &self.state.config.processes.move_to_cgroup,
+            move_to_cgroup: &self.config.processes.move_to_cgroup,
         };
         let mut server = Process::spawn(launch, feed).await?;
         self.initialize(&mut server, sockets).await?;
@@ -108,7 +129,7 @@ impl<'a> Supervisor<'a> {
     }
 
     async fn initialize(&self, server: &mut Process, sockets: &Sockets) -> io::Result<()> {
-        let config = &self.state.config;
+        let config = self.config;
         let zone = Zone {
             domain: config.cluster_domain.trim_end_matches('.').to_ascii_lowercase(),
             dns_address: config.dns_address,
@@ -124,18 +145,18 @@ impl<'a> Supervisor<'a> {
         self.send(server, all).await?;
         write(server, &Update::None).await?;
         server.exchange(TIMEOUT, read_status).await?;
-        self.state.problems.report(Source::Dns, None);
+        self.problems.report(Source::Dns, None);
         Ok(())
     }
 
     /// Sends updates until the server fails or is to be replaced.
     async fn send_updates(&self, server: &mut Process) -> io::Result<Replacement> {
         loop {
-            if let Some(replacement) = self.state.dns_replacement.lock().take() {
+            if let Some(replacement) = self.signals.replacement.lock().take() {
                 return Ok(replacement);
             }
             tokio::select! {
-                () = self.state.names_changed.notified() => {}
+                () = self.signals.names_changed.notified() => {}
                 () = server.disconnected() => {
                     server.kill();
                     return Err(io::Error::other("it exited"));
@@ -156,16 +177,16 @@ impl<'a> Supervisor<'a> {
 }
 
 /// Takes the sockets of a running server, or binds new ones, and publishes their port.
-async fn listen(state: &State) -> io::Result<Sockets> {
-    let address = state.config.dns_address;
-    let inherited = match Process::adopt(&state.config.processes.dns_socket()).await {
+async fn listen(config: &Config, signals: &Signals, rules_changed: &Notify) -> io::Result<Sockets> {
+    let address = config.dns_address;
+    let inherited = match Process::adopt(&config.processes.dns_socket()).await {
         Some(server) => fetch_sockets(server).await.map(|(_, sockets)| sockets),
         None => None,
     };
     let inherited = inherited.filter(|sockets| sockets.are_bound_to(address));
     let sockets = inherited.map_or_else(|| Sockets::bind(address), Ok)?;
-    state.dns_port.store(sockets.udp.local_addr()?.port(), Ordering::Release);
-    state.changed.notify_one();
+    signals.port.store(sockets.udp.local_addr()?.port(), Ordering::Release);
+    rules_changed.notify_one();
     Ok(sockets)
 }
 

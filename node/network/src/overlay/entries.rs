@@ -13,8 +13,8 @@ use super::routes::{self, Entry, NODE_TABLE};
 use super::underlay::is_default;
 use super::{Overlay, link, problems};
 use crate::family::{in_any, single};
-use crate::host::Uplink;
 use crate::routing::{ROUTE_PROTOCOL, Route};
+use crate::uplink::Uplink;
 use crate::{Config, IpFamily, Range, in_range, ipv6};
 
 /// The nodes' addresses that are routed through the tunnel, each with the name of its node and a routing table.

@@ -12,8 +12,8 @@ use super::underlay::Underlay;
 use super::wireguard::Backend;
 use super::{Overlay, link, problems, routes};
 use crate::family::in_any;
-use crate::host::Uplink;
 use crate::netlink::{Events, Message, Socket};
+use crate::uplink::Uplink;
 use crate::{Config, IpFamily, Problem, Range, in_range, links, routing};
 
 /// The measured path MTU to each checked peer.

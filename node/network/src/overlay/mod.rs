@@ -11,8 +11,7 @@ mod entries;
 mod kernel;
 mod link;
 mod liveness;
-mod mode;
-pub(crate) mod nodes;
+mod nodes;
 mod paths;
 mod ping;
 mod plan;
@@ -35,18 +34,15 @@ use tokio::sync::{Notify, watch};
 
 use self::check::Checks;
 use self::kernel::{Applied, Kernel, Notifications};
-pub use self::liveness::UnreachableNode;
-pub use self::mode::{Overlay, VXLAN_PORT};
 use self::nodes::Nodes;
 use self::plan::{Desired, Mesh, Plan};
-pub(crate) use self::problems::WARNINGS;
 pub(crate) use self::routes::NODE_TABLE;
 pub(crate) use self::table::{NODE_MARK, remove_tables};
 use self::wireguard::Wireguard;
 use crate::netlink::Socket;
-use crate::problems::Source;
-use crate::reconcile::{RETRY_DELAY, State};
-use crate::{Config, IpFamily};
+use crate::problems::{RETRY_DELAY, Source};
+use crate::state::State;
+use crate::{Config, IpFamily, Overlay};
 
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 

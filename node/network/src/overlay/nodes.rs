@@ -11,8 +11,8 @@ use corten_base::Timestamp;
 use super::cut_off::MAX_REPORTED;
 use super::paths::{Location, Path};
 use super::wireguard::PublicKey;
-use crate::family::parse_range;
-use crate::{IpFamily, Range, ipam};
+use crate::ipam::pod_range;
+use crate::{IpFamily, Range};
 
 /// The nodes of the cluster.
 #[derive(Default)]
@@ -148,13 +148,6 @@ fn location(node: &Node) -> Location {
         }
     }
     Location { site: node_network::site(node).to_owned(), addresses, endpoints, is_relay }
-}
-
-/// The pod CIDR of a family, without host bits. `None` also if it is too small to hold a pod.
-pub(crate) fn pod_range(node: &Node, family: IpFamily) -> Option<Range> {
-    let spec = node.spec.as_ref()?;
-    let ranges = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).filter_map(|cidr| parse_range(cidr));
-    family.find_range(ranges.filter(|range| ipam::gateway(*range).is_some()))
 }
 
 fn kubelet_port(node: &Node) -> Option<u16> {

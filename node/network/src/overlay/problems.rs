@@ -10,13 +10,9 @@ use super::check::Target;
 use super::nodes::Peer;
 use super::paths::Path;
 use crate::family::cidr;
+use crate::problems::{ADDRESS_OVERLAP, NO_IPV6_TO_PEER, UNENCRYPTED};
 use crate::{Config, IpFamily, Problem, Range};
 
-const UNENCRYPTED: &str = "OverlayUnencrypted";
-const ADDRESS_OVERLAP: &str = "NodeAddressOverlap";
-const NO_IPV6: &str = "PeerUnreachableOverIPv6";
-/// The reasons in spite of which pods reach each other.
-pub(crate) const WARNINGS: [&str; 3] = [UNENCRYPTED, ADDRESS_OVERLAP, NO_IPV6];
 const MAX_LISTED: usize = 5;
 const REJOIN: &str = "delete the node with `kubectl delete node` and join it again, so that it gets a free pod CIDR";
 
@@ -139,7 +135,7 @@ pub(super) fn without_ipv6(mode: Overlay, targets: &[&Target]) -> Option<Problem
     let remedy = "run `corten doctor` on both nodes, and look for firewall rules that drop IPv6";
     let routed = "; host-gw also needs an IPv6 address on each node, all in one subnet";
     Some(Problem {
-        reason: NO_IPV6,
+        reason: NO_IPV6_TO_PEER,
         message: format!("the pod network of these nodes responds over IPv4, but not over IPv6: {nodes}"),
         remedy: format!("{remedy}{}", if mode == Overlay::HostGw { routed } else { "" }),
     })

@@ -13,7 +13,7 @@ use corten_api::well_known::ingress_ports;
 use corten_client::Key;
 
 use super::spec::Policy;
-use crate::overlay::nodes::pod_range;
+use crate::ipam::pod_range;
 use crate::{IpFamily, Protocol, dns, ipam};
 
 /// Annotation of a mirror pod with the UID of its static pod.

@@ -17,7 +17,6 @@ mod table;
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -27,7 +26,6 @@ pub(crate) use self::cache::Origin;
 use self::cache::UnknownPods;
 pub(crate) use self::reconcile::run;
 pub(crate) use self::table::remove_tables;
-use crate::reconcile::State;
 
 /// How long a pod of the API waits for its rules before its attach fails.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,9 +57,41 @@ enum Status {
 }
 
 impl Enforcer {
-    /// Makes [`admit`] wait for the policy loop from now on.
+    /// Makes [`Self::admit`] wait for the policy loop from now on.
     pub(crate) fn expect_run(&self) {
         self.status.send_replace(Status::Starting);
+    }
+
+    /// Returns once the policies that select a pod are in force for its address, which the loop reads from
+    /// `state.addresses`. The pod has no link yet, unless it is being adopted.
+    pub(crate) async fn admit(&self, pod: &str, address: Ipv4Addr) -> io::Result<()> {
+        let request = self.requested.fetch_add(1, Ordering::SeqCst) + 1;
+        let mut status = self.status.subscribe();
+        if status.borrow().obstacle(pod, request).is_none() {
+            return Ok(());
+        }
+        self.addresses_changed.notify_one();
+        let needs_api = Origin::of(pod) == Origin::Api;
+        let timeout = if needs_api { ADMIT_TIMEOUT } else { STANDALONE_TIMEOUT };
+        let is_ready = |status: &Status| status.obstacle(pod, request).is_none();
+        if tokio::time::timeout(timeout, status.wait_for(is_ready)).await.is_ok() {
+            return Ok(());
+        }
+        match status.borrow().obstacle(pod, request) {
+            Some(obstacle) if needs_api => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {timeout:?}: {obstacle}")))
+            }
+            Some(reason) => {
+                tracing::warn!(pod, %address, reason, "starting a pod before its network policies are in force");
+                Ok(())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Removes the rules of the pods whose addresses were released.
+    pub(crate) fn release(&self) {
+        self.addresses_changed.notify_one();
     }
 }
 
@@ -76,37 +106,4 @@ impl Status {
             Self::Synced { result: Ok(unknown), .. } => unknown.get(pod).map(String::as_str),
         }
     }
-}
-
-/// Returns once the policies that select a pod are in force for its address, which the loop reads from
-/// `state.addresses`. The pod has no link yet, unless it is being adopted.
-pub(crate) async fn admit(state: &Arc<State>, pod: &str, address: Ipv4Addr) -> io::Result<()> {
-    let enforcer = &state.policy;
-    let request = enforcer.requested.fetch_add(1, Ordering::SeqCst) + 1;
-    let mut status = enforcer.status.subscribe();
-    if status.borrow().obstacle(pod, request).is_none() {
-        return Ok(());
-    }
-    enforcer.addresses_changed.notify_one();
-    let needs_api = Origin::of(pod) == Origin::Api;
-    let timeout = if needs_api { ADMIT_TIMEOUT } else { STANDALONE_TIMEOUT };
-    let is_ready = |status: &Status| status.obstacle(pod, request).is_none();
-    if tokio::time::timeout(timeout, status.wait_for(is_ready)).await.is_ok() {
-        return Ok(());
-    }
-    match status.borrow().obstacle(pod, request) {
-        Some(obstacle) if needs_api => {
-            Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {timeout:?}: {obstacle}")))
-        }
-        Some(reason) => {
-            tracing::warn!(pod, %address, reason, "starting a pod before its network policies are in force");
-            Ok(())
-        }
-        None => Ok(()),
-    }
-}
-
-/// Removes the rules of a pod whose address was released.
-pub(crate) fn release(state: &State, _pod: &str) {
-    state.policy.addresses_changed.notify_one();
 }

@@ -14,13 +14,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::Status;
 use super::cache::{Cache, Policies, UnknownPods};
 use super::table::{self, KernelState, Table};
+use super::{Enforcer, Status};
 use crate::IpFamily;
 use crate::netlink::Events;
-use crate::problems::Source;
-use crate::reconcile::{RETRY_DELAY, State};
+use crate::problems::{RETRY_DELAY, Source};
+use crate::state::State;
 
 /// After a sync, changes from the API wait this many times its duration, which bounds the CPU share of pod churn.
 const THROTTLE_FACTOR: u32 = 9;
@@ -35,30 +35,30 @@ struct Inputs {
 }
 
 /// Returns only if it cannot subscribe to the kernel's notifications.
-pub(crate) async fn run(state: &Arc<State>, informers: &Informers) -> io::Result<()> {
-    state.policy.expect_run();
+pub(crate) async fn run(state: &Arc<State>, enforcer: &Arc<Enforcer>, informers: &Informers) -> io::Result<()> {
+    enforcer.expect_run();
     let (inputs, policies) = (Arc::new(Inputs::default()), informers.get::<NetworkPolicy>());
-    let weak = (Arc::downgrade(&inputs), Arc::downgrade(state));
+    let weak = (Arc::downgrade(&inputs), Arc::downgrade(enforcer));
     policies.on_change(move |before, after| {
-        let (Some(inputs), Some(state)) = (weak.0.upgrade(), weak.1.upgrade()) else { return };
+        let (Some(inputs), Some(enforcer)) = (weak.0.upgrade(), weak.1.upgrade()) else { return };
         let mut policies = inputs.policies.lock();
         if policies.set(before, after) {
             // From now on new pods wait, even if the loop has not woken up yet.
-            if matches!(*state.policy.status.borrow(), Status::Unused) {
-                state.policy.expect_run();
+            if matches!(*enforcer.status.borrow(), Status::Unused) {
+                enforcer.expect_run();
             }
             inputs.changed.notify_one();
         }
     });
     policies.synced().await;
     loop {
-        idle(state, &inputs).await;
-        enforce(state, informers, &inputs).await?;
+        idle(state, enforcer, &inputs).await;
+        enforce(state, enforcer, informers, &inputs).await?;
     }
 }
 
 /// Removes the table if the cluster has no policy, and returns once it has one.
-async fn idle(state: &State, inputs: &Inputs) {
+async fn idle(state: &State, enforcer: &Enforcer, inputs: &Inputs) {
     while inputs.policies.lock().is_empty() {
         let problem =
             try_blocking(|| table::remove_tables(&IpFamily::ALL)).await.err().map(|error| table::problem(&error));
@@ -71,14 +71,19 @@ async fn idle(state: &State, inputs: &Inputs) {
         if let policies = inputs.policies.lock()
             && policies.is_empty()
         {
-            state.policy.status.send_replace(Status::Unused);
+            enforcer.status.send_replace(Status::Unused);
         }
         inputs.changed.notified().await;
     }
 }
 
 /// Reconciles the table, and returns once the cluster has no policy.
-async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>) -> io::Result<()> {
+async fn enforce(
+    state: &Arc<State>,
+    enforcer: &Enforcer,
+    informers: &Informers,
+    inputs: &Arc<Inputs>,
+) -> io::Result<()> {
     let listening = CancellationToken::new().drop_guard();
     let informers = informers.until(listening.token().clone());
     let cache = Arc::new(Mutex::new(Cache::new(&state.config.node_name, state.config.dns_address.into())));
@@ -98,7 +103,7 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
     let is_tampered = AtomicBool::new(false);
     loop {
         // Read first: the snapshot must include the address of every pod that has made a request.
-        let request = state.policy.requested.load(Ordering::SeqCst);
+        let request = enforcer.requested.load(Ordering::SeqCst);
         let (policies, start) = (inputs.policies.lock().clone(), Instant::now());
         if policies.is_empty() {
             return blocking(move || drop(table)).await.map_err(io::Error::from);
@@ -111,7 +116,7 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
         let failure = result.as_ref().err().cloned();
         state.problems.report(Source::Policy, failure.clone().or_else(|| table.size_problem()));
         let result = result.map_err(|problem| format!("{}; {}", problem.message, problem.remedy));
-        state.policy.status.send_replace(Status::Synced { request, result });
+        enforcer.status.send_replace(Status::Synced { request, result });
         if failure.is_some() {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
@@ -125,7 +130,7 @@ async fn enforce(state: &Arc<State>, informers: &Informers, inputs: &Arc<Inputs>
         tokio::select! {
             biased;
             () = events.changed(is_relevant) => table.kernel = KernelState::Unverified,
-            () = state.policy.addresses_changed.notified() => {}
+            () = enforcer.addresses_changed.notified() => {}
             () = async {
                 tokio::time::sleep_until(not_before).await;
                 inputs.changed.notified().await;

@@ -9,10 +9,10 @@ use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 
 use crate::family::{first_address, ipv4, last_address};
-use crate::host::Uplink;
 use crate::ipam::PodAddresses;
 use crate::links::{self, in_namespace};
 use crate::netlink::Socket;
+use crate::uplink::Uplink;
 use crate::{Config, IpFamily, dns, routing, sys};
 
 /// These names match the firewall rules for pod links, but are not mistaken for the links of real pods.

@@ -1,5 +1,6 @@
 //! Cache of Services and EndpointSlices, with the nodes and namespaces that they depend on.
 
+pub(crate) mod forwarded;
 mod objects;
 
 use std::borrow::Cow;
@@ -14,12 +15,10 @@ use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, TO_BE_DELETED_TAINT};
 use corten_client::Key;
 use serde::{Deserialize, Serialize};
 
-use crate::overlay::nodes::pod_range;
-use crate::services::forwarded;
-use crate::services::listeners::Ports;
+use crate::ipam::pod_range;
 use crate::{IpFamily, Range, ipam};
 pub use objects::Protocol;
-pub(crate) use objects::{Endpoint, Port, Service, Slice};
+pub(crate) use objects::{Endpoint, Port, Ports, Service, Slice};
 
 /// Label that links an EndpointSlice to its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";

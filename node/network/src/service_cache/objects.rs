@@ -1,5 +1,6 @@
 //! Services and EndpointSlices, reduced to the fields that the service rules and DNS need. Pure.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use corten_api::api::core::v1::{Service as ApiService, ServicePort as ApiPort};
@@ -60,6 +61,9 @@ pub(crate) struct Service {
     /// The pods that are about to stop, and whose successors get the new connections.
     pub(crate) replaced_pods: Vec<String>,
 }
+
+/// Ports, with their protocols.
+pub(crate) type Ports = BTreeSet<(Protocol, u16)>;
 
 /// Transport protocol of a port. Each discriminant is the IP protocol number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -1,32 +1,13 @@
-//! Pod `hostPort` mappings.
+//! The rules of pods' `hostPort` mappings.
 //!
 //! They behave like node ports with one endpoint each, so they share the same maps. The source address of external
 //! clients is preserved.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::claim::{Claim, Kind};
 use super::tables::{Frontend, Target};
-use crate::IpFamily;
-use crate::ipam::PodAddresses;
-use crate::service_cache::Protocol;
-
-/// A host port that is forwarded to a pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HostPort {
-    /// Host IP to bind to; `None` for all addresses, and 0.0.0.0 for those of IPv4.
-    pub address: Option<IpAddr>,
-    /// Transport protocol.
-    pub protocol: Protocol,
-    /// Port on the node.
-    pub port: u16,
-    /// Port in the pod.
-    pub target: u16,
-}
-
-/// Each pod's IPs and host ports, by pod UID.
-pub(crate) type HostPorts = BTreeMap<String, (PodAddresses, Vec<HostPort>)>;
+use crate::{HostPort, IpFamily};
 
 /// Returns the claims of a pod in the family of one address. A node port or load balancer on the same port takes precedence.
 pub(super) fn claims(pod: IpAddr, ports: &[HostPort]) -> Vec<(Frontend, Claim)> {
@@ -48,6 +29,7 @@ mod tests {
 
     use super::super::planner::{Owner, Planner};
     use super::*;
+    use crate::Protocol;
 
     #[test]
     fn one_port_on_different_addresses_maps_to_different_pods() {

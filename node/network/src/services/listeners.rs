@@ -8,15 +8,12 @@ use std::time::Duration;
 use super::tables::Frontend;
 use crate::IpFamily;
 use crate::netlink::{Socket, attribute};
-use crate::service_cache::Protocol;
+use crate::service_cache::{Ports, Protocol};
 
 /// The kernel has no notification for a new listener.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LISTENING: u32 = 1 << 10;
 const UNCONNECTED: u32 = 1 << 7;
-
-/// Ports, with their protocols.
-pub(crate) type Ports = BTreeSet<(Protocol, u16)>;
 
 /// Returns the sockets that accept a family's traffic on one of these ports. Empty on a kernel without sock_diag.
 pub(super) fn listening_on(traffic: IpFamily, ports: &Ports) -> BTreeSet<Frontend> {

@@ -3,20 +3,19 @@
 //! Each address family has a table, which holds flat maps, one per endpoint count, from address, protocol, port and a random slot to an endpoint. A
 //! Service change adds and deletes a few map elements in one transaction.
 
-pub(crate) mod announce;
+mod announce;
 mod claim;
 mod conntrack;
 mod encode;
-pub(crate) mod forwarded;
 mod hold;
-pub(crate) mod host_ports;
+mod host_ports;
 pub(crate) mod listeners;
 mod local;
 mod masquerade;
 mod plan;
 mod planner;
 mod reconcile;
-pub(crate) mod reserved;
+mod reserved;
 mod tables;
 
 use std::collections::BTreeSet;
@@ -28,7 +27,6 @@ use corten_client::Key;
 pub(crate) use self::conntrack::{Tuple, delete_entries};
 pub(crate) use self::encode::RuleConfig;
 use self::encode::{STAND_IN, TABLE};
-use self::host_ports::HostPorts;
 pub(crate) use self::masquerade::{MASQUERADE_MARK, interface_name};
 use self::plan::Node;
 use self::planner::{Owner, Planner, Update};
@@ -36,6 +34,7 @@ pub(crate) use self::reconcile::run;
 use self::reserved::Reserved;
 use self::tables::Tables;
 use crate::host::SERVICE_LINK;
+use crate::host_port::HostPorts;
 use crate::netlink::{Batch, Message, Socket};
 use crate::service_cache::ServiceCache;
 use crate::{Config, IpFamily, Problem, Range, nftables, routing};

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use corten_client::Key;
 
 use super::claim::{Claim, Kind};
-use super::listeners::Ports;
 use super::local::LocalPort;
 use super::tables::{Element, Frontend, SetId, Tables, Target};
+use crate::service_cache::Ports;
 use crate::{IpFamily, Protocol};
 
 /// The source of a claim.

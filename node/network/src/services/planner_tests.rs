@@ -3,9 +3,10 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::super::host_ports::{self, HostPort};
+use super::super::host_ports;
 use super::super::plan::{self, Node};
 use super::*;
+use crate::HostPort;
 use crate::service_cache::{Protocol, ServiceCache, cache_of};
 
 const NODE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));

@@ -15,16 +15,15 @@ use parking_lot::RwLock;
 use tokio::time::{Instant, sleep_until};
 
 use super::announce::{self, Candidacies};
-use super::forwarded;
 use super::hold::{Holds, Queue};
 use super::listeners::POLL_INTERVAL;
 use crate::health::{HealthCheckListeners, NodeHealth};
 use crate::netlink::Events;
-use crate::problems::Source;
-use crate::reconcile::{RETRY_DELAY, State};
-use crate::service_cache::ServiceCache;
+use crate::problems::{RETRY_DELAY, Source};
+use crate::service_cache::{ServiceCache, forwarded};
 use crate::services::{self, ServiceProxy};
-use crate::{IpFamily, dns, resolvers};
+use crate::state::State;
+use crate::{IpFamily, dns};
 
 /// Fills `cache` from the API, and reconciles the rules and the DNS server once it is complete.
 pub(crate) async fn run(
@@ -60,14 +59,14 @@ pub(crate) async fn run(
     });
     tokio::join!(services.synced(), slices.synced(), nodes.synced());
     state.has_services.send_replace(true);
-    let has_namespaces = resolvers::watch_namespaces(state, informers).await;
-    let dns = dns::Supervisor::open(state, cache).await;
+    let has_namespaces = state.resolvers.watch_namespaces(informers).await;
+    let dns = dns::Supervisor::open(&state.config, &state.dns, &state.problems, &state.changed, cache).await;
     let (candidacies, addresses) = Candidacies::new();
     tokio::select! {
         result = reconcile_service_rules(state, table, cache, candidacies) => result,
         never = announce::run(state, addresses) => match never {},
         never = dns.run() => match never {},
-        never = resolvers::run(state, informers, has_namespaces) => match never {},
+        never = state.resolvers.run(informers, has_namespaces) => match never {},
     }
 }
 
@@ -150,7 +149,7 @@ fn sync_rules(
     let changed = cache.write().take_unplanned();
     table.set_services(&cache.read(), &changed);
     table.set_host_ports(&state.host_ports.lock());
-    table.set_dns_port(Some(state.dns_port.load(Ordering::Acquire)).filter(|port| *port != 0));
+    table.set_dns_port(Some(state.dns.port.load(Ordering::Acquire)).filter(|port| *port != 0));
     let result = table.program(refresh_listeners);
     // After the table, which has the rules that make `route_localnet` safe.
     if result.is_ok() {

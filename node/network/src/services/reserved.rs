@@ -13,15 +13,6 @@ use crate::{Config, IpFamily, Protocol, dns};
 
 pub(super) const CHAIN: &str = "reserved";
 
-/// A TCP server that a node connects to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Server {
-    /// `None` if it can change, as that of a host name can.
-    pub address: Option<IpAddr>,
-    /// Its port.
-    pub port: u16,
-}
-
 /// The connections that are exempt.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reserved {

@@ -16,29 +16,11 @@ use tokio::time::{Instant, sleep};
 use self::detector::Detector;
 use self::socket::{Packet, ProbeSocket};
 use super::plan::{Mesh, ipv4_gateway};
-use crate::Range;
-use crate::reconcile::State;
+use crate::UnreachableNode;
+use crate::state::State;
 
 /// Limits the number of open sockets.
 const MAX_CONNECTIONS: usize = 64;
-
-/// A node that does not respond to this one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnreachableNode {
-    /// Its name.
-    pub name: String,
-    ranges: Vec<Range>,
-    /// The time of the first probe without a response.
-    pub since: Instant,
-}
-
-impl UnreachableNode {
-    /// The addresses of its endpoints: its pod CIDRs and its own.
-    #[must_use]
-    pub fn ranges(&self) -> Vec<Range> {
-        self.ranges.clone()
-    }
-}
 
 /// Probes the peers of the latest mesh. Without one, it has no socket or timer. Returns only if it cannot open its socket.
 pub(super) async fn run(state: &State, mut meshes: watch::Receiver<Option<Mesh>>) -> io::Result<Infallible> {

@@ -23,8 +23,8 @@ use super::nodes::Local;
 use super::plan::Mesh;
 use crate::Config;
 use crate::netlink::{Batch, Socket, first_error};
-use crate::reconcile::State;
 use crate::routing::{self, Link};
+use crate::state::State;
 
 const LINK: &str = Overlay::Wireguard.link();
 

@@ -13,7 +13,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::election::Signal;
-use super::lineage::Lineage;
+use crate::Lineage;
 use crate::routing::Mac;
 
 pub(super) const BROADCAST: Mac = [0xff; 6];

@@ -4,22 +4,8 @@ use std::cmp::Ordering;
 
 use super::candidates::CUT_OFF;
 use super::election::{Event, Signal};
+use crate::Lineage;
 use crate::routing::Mac;
-
-/// The cluster that a node belongs to, and the epoch in which it runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lineage {
-    pub(super) cluster: u64,
-    pub(super) epoch: u64,
-}
-
-impl Lineage {
-    /// Takes the hexadecimal fingerprint of the cluster's first CA. Servers of earlier releases do not tell it.
-    #[must_use]
-    pub fn new(fingerprint: &str, epoch: u64) -> Option<Self> {
-        Some(Self { cluster: u64::from_str_radix(fingerprint.get(..16)?, 16).ok()?, epoch })
-    }
-}
 
 /// Returns what a node's signal means to this one, or `None` if it is from another cluster. A node whose lineage is not
 /// known counts as one of this cluster and epoch.

@@ -24,13 +24,11 @@ use self::candidates::Addresses;
 pub(super) use self::candidates::Candidacies;
 use self::election::{Election, Event, Signal};
 use self::kernel::{Announced, Host, Uplink};
-pub use self::lineage::Lineage;
-use crate::IpFamily;
 use crate::family::ipv4;
 use crate::netlink::{Events, Message, Socket};
-use crate::problems::Source;
-use crate::reconcile::{RETRY_DELAY, State};
-use crate::{Config, Problem, routing};
+use crate::problems::{RETRY_DELAY, Source};
+use crate::state::State;
+use crate::{Config, IpFamily, Lineage, Problem, routing};
 
 type Updates = watch::Receiver<Option<Addresses>>;
 

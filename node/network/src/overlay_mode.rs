@@ -58,7 +58,7 @@ impl Overlay {
         }
     }
 
-    pub(super) fn is_tunnel(self) -> bool {
+    pub(crate) fn is_tunnel(self) -> bool {
         self != Self::HostGw
     }
 }

@@ -6,18 +6,17 @@
 use corten_api::api::core::v1::Node;
 use corten_api::well_known::BALANCER_PORTS_ANNOTATION;
 
-use super::listeners::Ports;
-use crate::Protocol;
+use super::{Ports, Protocol};
 
 /// Bounds the size of the annotation.
 const MAX_PORTS: usize = 1000;
 
-pub(super) fn encode(ports: impl Iterator<Item = (Protocol, u16)>) -> Option<String> {
+pub(crate) fn encode(ports: impl Iterator<Item = (Protocol, u16)>) -> Option<String> {
     let ports = ports.take(MAX_PORTS).map(|(protocol, port)| format!("{port}/{}", protocol.name()));
     Some(Vec::from_iter(ports).join(",")).filter(|list| !list.is_empty())
 }
 
-pub(crate) fn of(node: &Node) -> Ports {
+pub(super) fn of(node: &Node) -> Ports {
     let list = node.metadata.annotations.as_ref().and_then(|all| all.get(BALANCER_PORTS_ANNOTATION));
     let parse = |text: &str| {
         let (port, protocol) = text.split_once('/')?;
