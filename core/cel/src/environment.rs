@@ -1,11 +1,9 @@
-//! Declarations, and the steps of compilation.
+//! The declarations that an expression can use.
 
 use std::sync::Arc;
 
-use crate::program::Program;
-use crate::schema::SchemaType;
 use crate::types::Type;
-use crate::{check, cost, syntax};
+use crate::types::schema::SchemaType;
 
 /// The declarations that an expression is compiled against. All function libraries are always available.
 #[derive(Clone, Debug, Default)]
@@ -78,13 +76,5 @@ impl Environment {
     #[must_use]
     pub fn mutation(self) -> Self {
         Self { has_mutation: true, ..self }
-    }
-
-    /// Parses and type-checks an expression, and estimates its cost.
-    pub fn compile(&self, source: &str) -> Result<Program, CompileError> {
-        let expr = syntax::parse(source).map_err(|error| CompileError::Invalid(syntax::render(source, vec![error])))?;
-        let checked = check::check(self, source, &expr)?;
-        let cost = cost::estimate(&checked.root, self.variables.first().map(|variable| variable.schema.node()));
-        Ok(Program::new(checked, cost))
     }
 }

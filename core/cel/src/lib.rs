@@ -17,20 +17,23 @@ mod authorizer;
 mod check;
 mod cost;
 mod environment;
+mod estimate;
 mod eval;
 pub mod go_regex;
 mod library;
 mod program;
-mod schema;
 mod syntax;
+mod tree;
 mod types;
+mod value;
 
 pub use authorizer::{AccessCheck, AccessTarget, Authorizer, Decision, ResourceAttributes};
 pub use environment::{CompileError, Environment};
-pub use eval::{Bindings, Budget};
-pub use program::{EvalError, Output, Program};
-pub use schema::SchemaType;
+pub use eval::{Bindings, EvalError};
+pub use program::{Output, Program};
+pub use types::schema::SchemaType;
 pub use types::{ObjectType, Opaque, Type};
+pub use value::Budget;
 
 /// The cost limit of one evaluation.
 pub const PER_CALL_COST_LIMIT: u64 = 1_000_000;

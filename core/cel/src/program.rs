@@ -1,12 +1,16 @@
-//! A compiled expression and its result.
+//! The steps of compilation, a compiled expression and its result.
 
+use std::cell::OnceCell;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::check::Checked;
-use crate::eval::{self, Bindings, Budget, Meter, Value};
-use crate::library;
+use crate::check::{self, Checked};
+use crate::environment::{CompileError, Environment};
+use crate::estimate::estimate;
+use crate::eval::{self, Bindings, EvalError};
 use crate::types::Type;
+use crate::value::{Budget, Meter, Value, json};
+use crate::{library, syntax};
 
 /// A compiled expression.
 #[derive(Clone, Debug)]
@@ -19,30 +23,27 @@ struct Compiled {
     estimated_cost: u64,
 }
 
-/// Why an evaluation has no result.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EvalError {
-    /// The expression failed, with a message such as `no such key: replicas` or `no such overload`.
-    #[error("{0}")]
-    Failed(String),
-    /// The evaluation exceeded [`PER_CALL_COST_LIMIT`](crate::PER_CALL_COST_LIMIT), or the limit on steps or memory.
-    #[error("operation cancelled: actual cost limit exceeded")]
-    CostLimit,
-    /// The [`Budget`] is used up.
-    #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
-    BudgetExhausted,
+impl Environment {
+    /// Parses and type-checks an expression, and estimates its cost.
+    pub fn compile(&self, source: &str) -> Result<Program, CompileError> {
+        let expr = syntax::parse(source).map_err(|error| CompileError::Invalid(syntax::render(source, vec![error])))?;
+        let checked = check::check(self, source, &expr)?;
+        let estimated_cost = estimate(&checked.root, self.variables.first().map(|variable| variable.schema.node()));
+        let output_type = checked.root.ty.erased(Type::is_wildcard);
+        Ok(Program(Arc::new(Compiled { checked, output_type, estimated_cost })))
+    }
+}
+
+impl<'a> Bindings<'a> {
+    /// Binds `variables.NAME` to a program that is evaluated at most once, on first use.
+    #[must_use]
+    pub fn lazy_variable(mut self, name: &'a str, program: &'a Program) -> Self {
+        self.lazy.insert(name, (&program.0.checked.root, OnceCell::new()));
+        self
+    }
 }
 
 impl Program {
-    pub(crate) fn new(checked: Checked, estimated_cost: u64) -> Self {
-        let output_type = checked.root.ty.erased(Type::is_wildcard);
-        Self(Arc::new(Compiled { checked, output_type, estimated_cost }))
-    }
-
-    pub(crate) fn checked(&self) -> &Checked {
-        &self.0.checked
-    }
-
     /// Returns the type of the result.
     #[must_use]
     pub fn output_type(&self) -> &Type {
@@ -98,7 +99,7 @@ impl Output<'_> {
     /// Converts the value to JSON. `Object{...}` and `JSONPatch{...}` become objects with the fields that were set.
     /// Fails if the value has no JSON form or is too large, or if a nested `Object.x{...}` is not at the path `x`.
     pub fn to_json(&self) -> Result<serde_json::Value, EvalError> {
-        Ok(eval::to_json(&self.0, &mut Meter::default())?)
+        Ok(json::to_json(&self.0, &mut Meter::default())?)
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{Checker, Element, Node, Op, initializer_field, literal, mismatch};
+use super::{Checker, initializer_field, literal, mismatch};
 use crate::syntax::{self, Expr, ExprKind, Literal};
+use crate::tree::{Element, Node, Op};
 use crate::types::{APPLY_CONFIGURATION_NAME, JSON_PATCH_NAME, Type};
 
 impl<'s> Checker<'_, 's> {

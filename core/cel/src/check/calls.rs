@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{Call, Checker, Node, Op};
+use super::Checker;
 use crate::cost::Cost;
-use crate::eval::{self, Bindings, Budget};
+use crate::eval::{self, Bindings};
 use crate::library::{self, Function, Implementation, Overload, Param, Pattern};
 use crate::syntax::{Diagnostic, Expr, ExprKind};
+use crate::tree::{Call, Node, Op};
 use crate::types::Type;
+use crate::value::Budget;
 
 /// The types of the type parameters `A` and `B` in one call.
 type Substitution = [Type; 2];
@@ -98,7 +100,8 @@ impl<'s> Checker<'_, 's> {
         match (name, &*call.args) {
             ("format", [format, Node { op: Op::List { elements, .. }, .. }]) => {
                 if let Some(format) = format.string_literal()
-                    && let Err((index, message)) = library::validate_format(format, elements)
+                    && let Err((index, message)) =
+                        library::validate_format(format, &Vec::from_iter(elements.iter().map(|it| &it.value.ty)))
                     && let ExprKind::List(sources) = &args[1].kind
                 {
                     let offset = index.map_or(offset, |index| sources[index].value.offset);

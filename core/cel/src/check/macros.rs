@@ -1,7 +1,8 @@
 //! `has`, and the macros that bind variables, such as `all` and `map`.
 
-use super::{Checker, Macro, MacroKind, Node, Op, Selection, invalid, mismatch};
-use crate::syntax::{Diagnostic, Expr, ExprKind};
+use super::{Checker, invalid, mismatch};
+use crate::syntax::{Diagnostic, Expr, ExprKind, MacroKind, Selection};
+use crate::tree::{Macro, Node, Op};
 use crate::types::Type;
 
 /// The parts of a macro call.

@@ -3,15 +3,13 @@
 mod aggregates;
 mod calls;
 mod macros;
-mod tree;
 
 use std::sync::Arc;
 
-pub(crate) use tree::{Call, Element, Macro, MacroKind, Node, Op, Selection};
-
 use crate::environment::{CompileError, Environment};
-use crate::schema::unescape;
-use crate::syntax::{self, Diagnostic, Expr, ExprKind, Literal};
+use crate::syntax::{self, Diagnostic, Expr, ExprKind, Literal, Selection};
+use crate::tree::{Node, Op};
+use crate::types::schema::unescape;
 use crate::types::{DURATION_NAME, JSON_PATCH_NAME, Opaque, TIMESTAMP_NAME, Type};
 
 /// Without a limit, a chain of `.map(x, {x: x})` would double the size of its type at each step.

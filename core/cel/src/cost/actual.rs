@@ -1,7 +1,7 @@
 //! The cost of a call at run time. It is charged before the call is made.
 
 use super::{AUTHORIZE, Cost, PER_CHARACTER, contains_address, list_call, pairs, read, search, selector};
-use crate::eval::{Fault, Meter, Value};
+use crate::value::{Fault, Meter, Value};
 
 impl Cost {
     pub(crate) fn actual(self, args: &[Value<'_>], meter: &mut Meter) -> Result<u64, Fault> {

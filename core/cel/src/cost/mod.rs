@@ -1,23 +1,20 @@
-//! The cost of an expression: estimated from the schema when it is compiled, and counted while it runs.
+//! The cost model: `estimate` applies it to the schema at compile time, and `actual` to the values at run time.
 //!
 //! Spec: <https://kubernetes.io/docs/reference/using-api/cel/#resource-constraints>
 //! Invariant: an estimate equals that of Kubernetes, even where that is imprecise, because it decides which
 //! CustomResourceDefinitions are accepted.
 
 mod actual;
-mod calls;
-mod estimate;
 
 pub(crate) use actual::sort_cost;
-pub(crate) use estimate::estimate;
 
-use crate::check::MacroKind;
+use crate::syntax::MacroKind;
 
 pub(crate) const CREATE_LIST: u64 = 10;
 pub(crate) const CREATE_MAP: u64 = 30;
 pub(crate) const CREATE_OBJECT: u64 = 40;
 /// Allows two authorization checks in one expression.
-const AUTHORIZE: u64 = 350_000;
+pub(crate) const AUTHORIZE: u64 = 350_000;
 
 /// The cost of reading one character.
 const PER_CHARACTER: f64 = 0.1;
@@ -85,7 +82,7 @@ pub(crate) enum Cost {
 /// The cost of the operations that cel-go expands a macro to.
 pub(crate) struct MacroCost {
     /// Creating the empty result. Only estimates count it, since it is a constant.
-    accumulator: u64,
+    pub(crate) accumulator: u64,
     pub(crate) once: u64,
     pub(crate) per_element: u64,
 }
@@ -108,33 +105,33 @@ impl MacroCost {
 }
 
 /// Multiplies, rounds up and saturates.
-fn scale(size: u64, factor: f64) -> u64 {
+pub(crate) fn scale(size: u64, factor: f64) -> u64 {
     (size as f64 * factor).ceil() as u64
 }
 
-fn read(characters: u64) -> u64 {
+pub(crate) fn read(characters: u64) -> u64 {
     scale(characters, PER_CHARACTER)
 }
 
-fn search(text_size: u64, pattern_size: u64) -> u64 {
+pub(crate) fn search(text_size: u64, pattern_size: u64) -> u64 {
     read(text_size.saturating_add(1)).saturating_mul(scale(pattern_size, PER_PATTERN_CHARACTER))
 }
 
 /// The cost of a call that returns a new list, given the cost of its elements.
-fn list_call(elements: u64) -> u64 {
+pub(crate) fn list_call(elements: u64) -> u64 {
     elements.saturating_add(1 + CREATE_LIST)
 }
 
-fn pairs(size: u64, strings: bool) -> u64 {
+pub(crate) fn pairs(size: u64, strings: bool) -> u64 {
     list_call(scale(size.saturating_mul(size), if strings { PER_PAIR + PER_CHARACTER } else { PER_PAIR }))
 }
 
-fn contains_address(prefix_bytes: u64, range: bool, parsed_size: u64) -> u64 {
+pub(crate) fn contains_address(prefix_bytes: u64, range: bool, parsed_size: u64) -> u64 {
     read(2 * prefix_bytes) + if range { read(prefix_bytes) + 1 } else { 0 } + read(parsed_size)
 }
 
 /// A selector has at most one requirement for every two characters.
-fn selector(size: u64) -> u64 {
+pub(crate) fn selector(size: u64) -> u64 {
     let requirements = size.div_ceil(2).saturating_mul(CREATE_LIST + CREATE_OBJECT);
     requirements.saturating_add(CREATE_LIST + read(size))
 }

@@ -3,16 +3,16 @@
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 
-use super::Outcome;
 use crate::authorizer::{Authorizer, ResourceAttributes};
-use crate::program::Program;
+use crate::tree::Node;
+use crate::value::Outcome;
 
 /// The values of variables. Programs that are evaluated with the same bindings share the results of lazy variables.
 #[derive(Default)]
 pub struct Bindings<'a> {
     pub(super) json: Vec<(&'static str, &'a serde_json::Value)>,
     pub(super) authorizer: Option<(&'a dyn Authorizer, ResourceAttributes)>,
-    pub(super) lazy: BTreeMap<&'a str, (&'a Program, OnceCell<Outcome<'a>>)>,
+    pub(crate) lazy: BTreeMap<&'a str, (&'a Node, OnceCell<Outcome<'a>>)>,
     /// The memory of the results in `lazy`.
     pub(super) retained_bytes: Cell<usize>,
 }
@@ -35,13 +35,6 @@ impl<'a> Bindings<'a> {
     #[must_use]
     pub fn authorizer(mut self, authorizer: &'a dyn Authorizer, request_resource: ResourceAttributes) -> Self {
         self.authorizer = Some((authorizer, request_resource));
-        self
-    }
-
-    /// Binds `variables.NAME` to a program that is evaluated at most once, on first use.
-    #[must_use]
-    pub fn lazy_variable(mut self, name: &'a str, program: &'a Program) -> Self {
-        self.lazy.insert(name, (program, OnceCell::new()));
         self
     }
 }

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::rc::Rc;
 
-use super::collections::integer;
-use super::{Bindings, Budget, Fault, Key, List, Map, Meter, Outcome, Value, json};
-use crate::check::{Call, Element, Node, Op, Selection};
+use super::{Bindings, EvalError};
 use crate::cost::{CREATE_LIST, CREATE_MAP, CREATE_OBJECT};
 use crate::environment::Variable;
-use crate::library::{self, Access, Implementation, Pattern};
-use crate::program::EvalError;
-use crate::syntax::Literal;
+use crate::library::{self, Implementation, Pattern};
+use crate::syntax::{Literal, Selection};
+use crate::tree::{Call, Element, Node, Op};
 use crate::types::Type;
+use crate::value::{Access, Budget, Fault, Key, List, Map, Meter, Outcome, Value, integer, json, to_text};
 
 /// The limit on the depth of an expression and the lazy variables that it is evaluating, together.
 const MAX_DEPTH: u16 = 400;
@@ -112,11 +111,11 @@ impl<'a> Interpreter<'_, 'a> {
     }
 
     fn lazy_variable(&mut self, name: &str, mode: Selection) -> Outcome<'a> {
-        let (program, result) = self.bindings.lazy.get(name).ok_or_else(|| format!("no such key: {name}"))?;
+        let (root, result) = self.bindings.lazy.get(name).ok_or_else(|| format!("no such key: {name}"))?;
         let outcome = match result.get() {
             Some(outcome) => outcome,
             None => {
-                let outcome = self.eval_separately(&program.checked().root).map_err(|fault| {
+                let outcome = self.eval_separately(root).map_err(|fault| {
                     Fault::Error(format!("composited variable {name:?} fails to evaluate: {}", EvalError::from(fault)))
                 });
                 if let Err(Fault::Error(message)) = &outcome {
@@ -307,7 +306,7 @@ fn qualify<'a>(operand: &Value<'a>, key: &Value<'a>, mode: Selection, meter: &mu
         (Selection::Required, Some(value)) => Ok(value),
         (Selection::Required, None) => {
             let problem = if let Value::List(_) = operand { "index out of bounds" } else { "no such key" };
-            Err(format!("{problem}: {}", library::to_text(key).unwrap_or_else(|_| key.type_name().to_owned())).into())
+            Err(format!("{problem}: {}", to_text(key).unwrap_or_else(|_| key.type_name().to_owned())).into())
         }
     }
 }

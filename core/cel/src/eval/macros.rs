@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::interpreter::Interpreter;
-use super::{Fault, Key, List, Map, Outcome, Value};
-use crate::check::{Macro, MacroKind};
 use crate::cost::{MacroCost, sort_cost};
 use crate::library;
+use crate::syntax::MacroKind;
+use crate::tree::Macro;
+use crate::value::{Fault, Key, List, Map, Outcome, Value, to_text};
 
 /// Processes the element that the macro's variables are bound to, given its index or key. `true` ends the loop.
 type Visit<'v, 'b, 'a> = dyn FnMut(&mut Interpreter<'b, 'a>, &Value<'a>) -> Result<bool, Fault> + 'v;
@@ -88,7 +89,7 @@ impl<'b, 'a> Interpreter<'b, 'a> {
     ) -> Result<(), Fault> {
         match entries.insert(self.key(key)?, value) {
             None => Ok(()),
-            Some(_) => Err(format!("insert failed: key {} already exists", library::to_text(key)?).into()),
+            Some(_) => Err(format!("insert failed: key {} already exists", to_text(key)?).into()),
         }
     }
 

@@ -1,47 +1,26 @@
-//! Evaluation of a checked tree over borrowed JSON.
+//! Evaluation of a checked tree.
 
 mod bindings;
-mod collections;
-mod compare;
 mod interpreter;
-mod json;
 mod macros;
-mod meter;
-mod value;
 
 pub use bindings::Bindings;
-pub(crate) use collections::{Key, List, Map};
-pub(crate) use compare::{concatenate, contains, equal, order};
 pub(crate) use interpreter::evaluate;
-pub(crate) use json::to_json;
-pub use meter::Budget;
-pub(crate) use meter::Meter;
-pub(crate) use value::{Text, Value};
 
-use crate::program::EvalError;
+use crate::value::Fault;
 
-pub(crate) type Outcome<'a> = Result<Value<'a>, Fault>;
-
-#[derive(Clone, Debug)]
-pub(crate) enum Fault {
-    /// An error that `&&`, `||`, `all` and `exists` ignore if another operand decides the result.
-    Error(String),
-    /// Like `Error`: the arguments of a call have the wrong types.
-    NoOverload,
-    /// Ends the evaluation.
-    Limit,
-}
-
-impl From<String> for Fault {
-    fn from(message: String) -> Self {
-        Self::Error(message)
-    }
-}
-
-impl From<&str> for Fault {
-    fn from(message: &str) -> Self {
-        Self::Error(message.to_owned())
-    }
+/// Why an evaluation has no result.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EvalError {
+    /// The expression failed, with a message such as `no such key: replicas` or `no such overload`.
+    #[error("{0}")]
+    Failed(String),
+    /// The evaluation exceeded [`PER_CALL_COST_LIMIT`](crate::PER_CALL_COST_LIMIT), or the limit on steps or memory.
+    #[error("operation cancelled: actual cost limit exceeded")]
+    CostLimit,
+    /// The [`Budget`](crate::Budget) is used up.
+    #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
+    BudgetExhausted,
 }
 
 impl From<Fault> for EvalError {

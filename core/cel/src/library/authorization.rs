@@ -8,8 +8,8 @@ use super::Param::{self, Bool, Str};
 use super::{Function, Overload, function, method};
 use crate::authorizer::{AccessCheck, AccessTarget, Authorizer, Decision, ResourceAttributes};
 use crate::cost::Cost;
-use crate::eval::{Fault, Meter, Outcome, Value};
 use crate::types::Opaque;
+use crate::value::{Access, Fault, Meter, Outcome, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("serviceAccount", &[method(&[AUTHORIZER, Str, Str], AUTHORIZER)], service_account),
@@ -55,16 +55,6 @@ const ATTRIBUTE: &[Overload] = &[method(&[RESOURCE_CHECK, Str], RESOURCE_CHECK)]
 const SELECTOR: &[Overload] = &[method(&[RESOURCE_CHECK, Str], RESOURCE_CHECK).costs(Cost::Selector)];
 
 type Attribute = fn(&mut ResourceAttributes) -> &mut String;
-
-/// A check that is being built.
-#[derive(Clone)]
-pub(crate) struct Access<'a> {
-    /// The type of the value, which determines the methods that apply.
-    pub(crate) stage: Opaque,
-    authorizer: &'a dyn Authorizer,
-    service_account: Option<(String, String)>,
-    target: AccessTarget,
-}
 
 impl<'a> Access<'a> {
     /// Creates `authorizer`, or `authorizer.requestResource` if a resource is given.

@@ -3,10 +3,10 @@
 use super::Param::{A, Bool, Bytes, Double, Duration, Dyn, Int, Meta, Str, Timestamp, Uint};
 use super::network::{CIDR, IP};
 use super::operators::{INTEGER_OVERFLOW, UNSIGNED_OVERFLOW};
-use super::{Function, duration, function, global, timestamp};
+use super::{Function, function, global};
 use crate::cost::Cost;
-use crate::eval::{Fault, Meter, Outcome, Value};
 use crate::types::{DURATION_NAME, TIMESTAMP_NAME};
+use crate::value::{Fault, Meter, Outcome, Value, duration, to_text};
 
 pub(super) static FUNCTIONS: &[Function] =
     &[
@@ -76,8 +76,8 @@ pub(super) static FUNCTIONS: &[Function] =
             &[global(&[Timestamp], Timestamp), global(&[Int], Timestamp), global(&[Str], Timestamp)],
             |args, _| match &args[0] {
                 Value::Timestamp(_) => Ok(args[0].clone()),
-                Value::Int(seconds) => timestamp::Timestamp::EPOCH.plus(i128::from(*seconds) * duration::SECOND),
-                Value::String(text) => match timestamp::Timestamp::parse(text) {
+                Value::Int(seconds) => crate::value::Timestamp::EPOCH.plus(i128::from(*seconds) * duration::SECOND),
+                Value::String(text) => match crate::value::Timestamp::parse(text) {
                     Some(time) => time.plus(0),
                     None => parsed(None, TIMESTAMP_NAME),
                 },
@@ -139,36 +139,5 @@ fn to_double<'a>(args: &[Value<'a>], _: &mut Meter) -> Outcome<'a> {
             parsed(text.parse().ok().filter(in_range).map(Value::Double), "double")
         }
         _ => Err(Fault::NoOverload),
-    }
-}
-
-/// Returns the result of `string(value)`.
-pub(crate) fn to_text(value: &Value<'_>) -> Result<String, Fault> {
-    Ok(match value {
-        Value::String(text) => (**text).to_owned(),
-        Value::Bool(value) => value.to_string(),
-        Value::Int(value) => value.to_string(),
-        Value::Uint(value) => value.to_string(),
-        Value::Double(value) => double_to_text(*value),
-        Value::Bytes(bytes) => {
-            str::from_utf8(bytes).map_err(|_| "invalid UTF-8 in bytes, cannot convert to string")?.to_owned()
-        }
-        Value::Duration(nanoseconds) => duration::to_text(*nanoseconds),
-        Value::Timestamp(time) => time.to_text(),
-        Value::Ip(address) => address.to_string(),
-        Value::Cidr(cidr) => format!("{}/{}", cidr.address, cidr.prefix_length),
-        _ => return Err(Fault::NoOverload),
-    })
-}
-
-/// Formats like Go's `%g`: the shortest digits, with an exponent below 0.0001 and from 1,000,000.
-fn double_to_text(value: f64) -> String {
-    if value.is_infinite() {
-        return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
-    }
-    let scientific = format!("{value:e}");
-    match scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>())) {
-        Some((digits, Ok(exponent))) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),
-        _ => value.to_string(),
     }
 }

@@ -4,11 +4,10 @@ use std::fmt::Write;
 
 use super::Param::{Dyn, List, Str};
 use super::strings::quote;
-use super::{Function, function, method, to_text};
-use crate::check::Element;
+use super::{Function, function, method};
 use crate::cost::Cost;
-use crate::eval::{Fault, Meter, Outcome, Value};
 use crate::types::{DURATION_NAME, TIMESTAMP_NAME, Type};
+use crate::value::{Fault, Meter, Outcome, Value, to_text};
 
 pub(super) static FUNCTIONS: &[Function] =
     &[function("format", &[method(&[Str, List(&Dyn)], Str).costs(Cost::Format)], format)];
@@ -140,12 +139,12 @@ fn format<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
     meter.string(&result)
 }
 
-/// Checks a literal format string against a literal list. An error has the index of the argument at fault, if any.
-pub(crate) fn validate_format(mut format: &str, args: &[Element]) -> Result<(), (Option<usize>, String)> {
+/// Checks a literal format string against the types in a literal list. An error has the index of the argument at fault, if any.
+pub(crate) fn validate_format(mut format: &str, args: &[&Type]) -> Result<(), (Option<usize>, String)> {
     let mut index = 0;
     while !format.is_empty() {
         let Some(clause) = next_piece(&mut format).map_err(|message| (None, message))?.clause else { continue };
-        let ty = &args.get(index).ok_or_else(|| (None, format!("index {index} out of range")))?.value.ty;
+        let ty = *args.get(index).ok_or_else(|| (None, format!("index {index} out of range")))?;
         let name = match ty {
             Type::Null => "null_type".to_owned(),
             Type::Duration => DURATION_NAME.to_owned(),

@@ -6,8 +6,8 @@ use std::mem::discriminant;
 use super::Param::{A, Bool, Bytes, Double, Duration, Dyn, Int, List, Str, Timestamp, Uint};
 use super::{Function, Implementation, Overload, Param, function, global, method, operators, strings};
 use crate::cost::Cost;
-use crate::eval::{self, Fault, Meter, Outcome, Value, contains, equal, order};
 use crate::types::Type;
+use crate::value::{self, Fault, Meter, Outcome, Value, contains, equal, order};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("isSorted", &ordered(Some(Bool)), is_sorted),
@@ -30,13 +30,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
         sort_by_keys(list, &list.to_vec(meter)?, meter)
     }),
     function("reverse", &[method(&[List(&A)], List(&A)).costs(Cost::Reverse)], |args, meter| {
-        eval::List::build(receiver(args)?.to_vec(meter)?.into_iter().rev().collect(), meter)
+        value::List::build(receiver(args)?.to_vec(meter)?.into_iter().rev().collect(), meter)
     }),
     function("distinct", &[method(&[List(&A)], List(&A)).costs(Cost::Distinct)], distinct),
     function("lists.range", &[global(&[Int], List(&Int)).costs(Cost::Range)], |args, meter| {
         let [Value::Int(end)] = args else { return Err(Fault::NoOverload) };
         meter.allocate_values(usize::try_from(*end).unwrap_or(0))?;
-        eval::List::build((0..*end).map(Value::Int).collect(), meter)
+        value::List::build((0..*end).map(Value::Int).collect(), meter)
     }),
     function("sets.contains", &[global(TWO_LISTS, Bool).costs(Cost::Sets(1))], |args, meter| {
         Ok(Value::Bool(!has_element(&args[1], false, &args[0], meter)?))
@@ -101,7 +101,7 @@ const fn sort_overloads() -> [Overload; 8] {
     overloads
 }
 
-fn receiver<'v, 'a>(args: &'v [Value<'a>]) -> Result<&'v eval::List<'a>, Fault> {
+fn receiver<'v, 'a>(args: &'v [Value<'a>]) -> Result<&'v value::List<'a>, Fault> {
     if let Value::List(list) = &args[0] { Ok(list) } else { Err(Fault::NoOverload) }
 }
 
@@ -162,7 +162,7 @@ fn slice<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
         (Ok(start), Ok(end)) => {
             meter.allocate_values(end - start)?;
             let elements = (start..end).map(|index| list.at(index, meter)).collect::<Result<_, _>>()?;
-            return eval::List::build(elements, meter);
+            return value::List::build(elements, meter);
         }
         _ => "negative indexes not supported".to_owned(),
     };
@@ -177,11 +177,11 @@ fn flatten<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
     };
     let mut elements = Vec::new();
     flatten_into(receiver(args)?, depth, &mut elements, meter)?;
-    eval::List::build(elements, meter)
+    value::List::build(elements, meter)
 }
 
 fn flatten_into<'a>(
-    list: &eval::List<'a>,
+    list: &value::List<'a>,
     depth: u64,
     elements: &mut Vec<Value<'a>>,
     meter: &mut Meter,
@@ -196,7 +196,7 @@ fn flatten_into<'a>(
 }
 
 /// Sorts a list, given the key of each element.
-pub(crate) fn sort_by_keys<'a>(list: &eval::List<'a>, keys: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
+pub(crate) fn sort_by_keys<'a>(list: &value::List<'a>, keys: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
     for key in keys {
         if discriminant(key) != discriminant(&keys[0]) {
             return Err("list elements must have the same type".into());
@@ -208,7 +208,7 @@ pub(crate) fn sort_by_keys<'a>(list: &eval::List<'a>, keys: &[Value<'a>], meter:
     indexes.sort_by(|&left, &right| order(&keys[left], &keys[right]).unwrap_or(Ordering::Equal));
     meter.allocate_values(keys.len())?;
     let elements = indexes.into_iter().map(|index| list.at(index, meter)).collect::<Result<_, _>>()?;
-    eval::List::build(elements, meter)
+    value::List::build(elements, meter)
 }
 
 fn distinct<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
@@ -221,7 +221,7 @@ fn distinct<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
         }
         unique.push(element);
     }
-    eval::List::build(unique, meter)
+    value::List::build(unique, meter)
 }
 
 /// Whether `list` has an element that is in `other` if `shared`, and otherwise one that is not.

@@ -4,7 +4,6 @@
 
 mod authorization;
 mod conversions;
-mod duration;
 mod formatting;
 mod lists;
 mod named_formats;
@@ -18,22 +17,14 @@ mod timestamp;
 mod url;
 mod versions;
 
-pub(crate) use authorization::Access;
-pub(crate) use conversions::to_text;
-pub(crate) use duration::parse_schema_duration;
 pub(crate) use formatting::{literal, validate_format};
 pub(crate) use lists::sort_by_keys;
-pub(crate) use named_formats::NamedFormat;
-pub(crate) use network::Cidr;
 pub(crate) use pattern::Pattern;
-pub(crate) use quantity::Quantity;
-pub(crate) use timestamp::Timestamp;
-pub(crate) use url::Url;
 
-use crate::check::Selection;
 use crate::cost::Cost;
-use crate::eval::{Fault, Meter, Outcome, Value};
+use crate::syntax::Selection;
 use crate::types::{Opaque, Type};
+use crate::value::{Fault, Meter, Outcome, Value};
 
 static LIBRARIES: &[&[Function]] = &[
     operators::FUNCTIONS,

@@ -5,16 +5,16 @@ use base64::engine::general_purpose::STANDARD;
 use corten_api::label;
 
 use super::Param::{self, List, Optional, Str};
-use super::{Function, Overload, Timestamp, Url, function, global, method, with_string};
+use super::{Function, Overload, function, global, method, with_string};
 use crate::cost::Cost;
-use crate::eval::{self, Fault, Outcome, Value};
 use crate::types::Opaque;
+use crate::value::{self, Fault, NamedFormat, Outcome, Timestamp, Url, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("validate", &[method(&[FORMAT, Str], Optional(&List(&Str))).costs(Cost::Validate)], |args, meter| {
         let [Value::Format(format), Value::String(text)] = args else { return Err(Fault::NoOverload) };
         let problems = (format.problems)(text);
-        let list = (!problems.is_empty()).then(|| eval::List::of_strings(problems, meter)).transpose()?;
+        let list = (!problems.is_empty()).then(|| value::List::of_strings(problems, meter)).transpose()?;
         Value::optional(list, meter)
     }),
     function("format.named", &[global(&[Str], Optional(&FORMAT))], |args, meter| {
@@ -38,13 +38,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
 const FORMAT: Param = Param::Opaque(Opaque::Format);
 const CONSTANT: &[Overload] = &[global(&[], FORMAT)];
 const MAX_LABEL_BYTES: usize = 63;
-
-pub(crate) struct NamedFormat {
-    pub(crate) name: &'static str,
-    /// The length of the regular expression whose cost Kubernetes charges.
-    pub(crate) pattern_size: u64,
-    problems: fn(&str) -> Vec<String>,
-}
 
 const fn format(name: &'static str, pattern_size: u64, problems: fn(&str) -> Vec<String>) -> NamedFormat {
     NamedFormat { name, pattern_size, problems }

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use super::Param::{self, Bool, Int, Str};
 use super::{Function, Overload, function, global, method, with_string};
 use crate::cost::Cost;
-use crate::eval::{Fault, Outcome, Value};
 use crate::types::Opaque;
+use crate::value::{Cidr, Fault, Outcome, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("ip", &[global(&[Str], IP).costs(Cost::Parse(1)), method(&[CIDR], IP)], |args, _| match args {
@@ -54,13 +54,6 @@ pub(super) const IP: Param = Param::Opaque(Opaque::Ip);
 pub(super) const CIDR: Param = Param::Opaque(Opaque::Cidr);
 const TEST_TEXT: &[Overload] = &[global(&[Str], Bool).costs(Cost::Parse(1))];
 const TEST_IP: &[Overload] = &[method(&[IP], Bool)];
-
-/// An address and a prefix length. The bits after the prefix may be set.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Cidr {
-    pub(super) address: IpAddr,
-    pub(crate) prefix_length: u8,
-}
 
 impl Cidr {
     fn masked(self) -> Self {

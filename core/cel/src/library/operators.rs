@@ -4,9 +4,9 @@ use std::cmp::Ordering;
 
 use super::Param::{A, B, Bool, Bytes, Double, Duration, Int, List, Map, Optional, Str, Timestamp, Uint};
 use super::{Function, Implementation, Overload, function, global, method};
-use crate::check::Selection;
 use crate::cost::Cost;
-use crate::eval::{Fault, Meter, Outcome, Value, concatenate, contains, equal, order};
+use crate::syntax::Selection;
+use crate::value::{Fault, Meter, Outcome, Value, concatenate, contains, equal, order};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("_==_", &[global(&[A, A], Bool).costs(Cost::Equal)], |args, meter| {

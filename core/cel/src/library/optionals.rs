@@ -2,7 +2,7 @@
 
 use super::Param::{A, Bool, List, Optional};
 use super::{Function, Implementation, function, global, method};
-use crate::eval::{self, Fault, Meter, Outcome, Value};
+use crate::value::{self, Fault, Meter, Outcome, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("optional.none", &[global(&[], Optional(&A))], |_, _| Ok(Value::Optional(None))),
@@ -56,5 +56,5 @@ fn unwrap<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
         let Value::Optional(value) = element else { return Err(Fault::NoOverload) };
         values.extend(value.as_deref().cloned());
     }
-    eval::List::build(values, meter)
+    value::List::build(values, meter)
 }

@@ -8,8 +8,8 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 use super::Param::{Bool, Int, List, Str};
 use super::{Function, Implementation, global, method, strings};
 use crate::cost::Cost;
-use crate::eval::{self, Fault, Meter, Value};
 use crate::go_regex;
+use crate::value::{self, Fault, Meter, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     Function {
@@ -32,7 +32,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         ],
         implementation: Implementation::Regex(|regex, text, limit, meter| {
             let found = regex.find_iter(text).take(strings::limit(limit)?);
-            eval::List::of_strings(found.map(|found| found.as_str()), meter)
+            value::List::of_strings(found.map(|found| found.as_str()), meter)
         }),
     },
 ];

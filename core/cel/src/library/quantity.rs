@@ -9,8 +9,8 @@ use super::Param::{self, Bool, Double, Int, Str};
 use super::versions::SEMVER;
 use super::{Function, Overload, function, global, method, with_string};
 use crate::cost::Cost;
-use crate::eval::{Fault, Meter, Outcome, Value};
 use crate::types::Opaque;
+use crate::value::{Fault, Meter, Outcome, Quantity, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("quantity", &[global(&[Str], QUANTITY).costs(Cost::Parse(1))], |args, meter| {
@@ -41,13 +41,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
 const QUANTITY: Param = Param::Opaque(Opaque::Quantity);
 const ARITHMETIC: &[Overload] = &[method(&[QUANTITY, QUANTITY], QUANTITY), method(&[QUANTITY, Int], QUANTITY)];
 const COMPARISON: &[Overload] = &[method(&[QUANTITY, QUANTITY], Bool), method(&[SEMVER, SEMVER], Bool)];
-
-#[derive(Clone, Copy)]
-pub(crate) struct Quantity {
-    pub(crate) value: quantity::Quantity,
-    /// Whether it was written with digits below the unit. Kubernetes does not count `1000m` or `1.0` as an integer.
-    has_fraction: bool,
-}
 
 /// A quantity's text: its number, and its suffix as a power of 10 or of 1024.
 struct Notation<'t> {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::Param::{Bool, Int, List, Str};
 use super::{Function, Overload, function, global, method, with_string};
 use crate::cost::Cost;
-use crate::eval::{self, Fault, Meter, Outcome, Value};
+use crate::value::{self, Fault, Meter, Outcome, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("contains", &[method(&[Str, Str], Bool).costs(Cost::Substring)], |args, _| {
@@ -119,12 +119,12 @@ fn split<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
     let [Value::String(text), Value::String(separator), ..] = args else { return Err(Fault::NoOverload) };
     let limit = limit(args.get(2))?;
     if !separator.is_empty() {
-        return eval::List::of_strings(text.splitn(limit, &**separator), meter);
+        return value::List::of_strings(text.splitn(limit, &**separator), meter);
     }
     let characters = text.char_indices().take(limit).enumerate().map(|(index, (offset, character))| {
         if index + 1 == limit { &text[offset..] } else { &text[offset..offset + character.len_utf8()] }
     });
-    eval::List::of_strings(characters, meter)
+    value::List::of_strings(characters, meter)
 }
 
 fn join<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {

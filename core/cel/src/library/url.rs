@@ -8,8 +8,8 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use super::Param::{self, Bool, List, Map, Str};
 use super::{Function, Overload, function, global, method, with_string};
 use crate::cost::Cost;
-use crate::eval::{self, Fault, Key, Meter, Outcome, Value};
 use crate::types::Opaque;
+use crate::value::{self, Fault, Key, Meter, Outcome, Url, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("url", &[global(&[Str], URL).costs(Cost::Scan)], |args, meter| {
@@ -44,15 +44,6 @@ const ESCAPED_IN_PATH: &AsciiSet = &{
     }
     set
 };
-
-#[derive(Default)]
-pub(crate) struct Url {
-    pub(crate) text: String,
-    scheme: String,
-    host: String,
-    escaped_path: String,
-    query: String,
-}
 
 impl Url {
     /// Parses an absolute URL or an absolute path, in which `#` does not start a fragment.
@@ -164,6 +155,6 @@ fn query<'a>(args: &[Value<'a>], meter: &mut Meter) -> Outcome<'a> {
     }
     let entries = parameters
         .into_iter()
-        .map(|(key, values)| Ok((Key::new(&meter.string(&key)?)?, eval::List::of_strings(values, meter)?)));
-    eval::Map::build(entries.collect::<Result<_, Fault>>()?, None, meter)
+        .map(|(key, values)| Ok((Key::new(&meter.string(&key)?)?, value::List::of_strings(values, meter)?)));
+    value::Map::build(entries.collect::<Result<_, Fault>>()?, None, meter)
 }

@@ -7,8 +7,8 @@ use semver::Version;
 use super::Param::{self, Bool, Int, Str};
 use super::{Function, Overload, function, global, method};
 use crate::cost::Cost;
-use crate::eval::{Fault, Outcome, Value};
 use crate::types::Opaque;
+use crate::value::{Fault, Outcome, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function(

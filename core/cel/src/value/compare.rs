@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use super::collections::integer;
 use super::{Fault, List, Map, Meter, Outcome, Value, json};
-use crate::schema::{ANY, ListType, Shape};
+use crate::types::schema::{ANY, ListType, Shape};
 
 /// Values of different types are unequal, except numbers.
 pub(crate) fn equal<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<bool, Fault> {

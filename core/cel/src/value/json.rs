@@ -4,13 +4,12 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use serde_json::Value as Json;
 
-use super::{Fault, List, Map, Meter, Outcome, Value};
-use crate::library::{self, Timestamp};
-use crate::schema::{Node, Shape};
+use super::{Fault, List, Map, Meter, Outcome, Timestamp, Value, duration, to_text};
+use crate::types::schema::{Node, Shape};
 use crate::types::{APPLY_CONFIGURATION_NAME, JSON_PATCH_NAME};
 
 /// Reads the top level of a JSON value as its schema prescribes.
-pub(super) fn read<'a>(json: &'a Json, schema: &'a Node, meter: &mut Meter) -> Outcome<'a> {
+pub(crate) fn read<'a>(json: &'a Json, schema: &'a Node, meter: &mut Meter) -> Outcome<'a> {
     let untyped = matches!(schema.shape, Shape::Any | Shape::UntypedObject(_));
     let value = match (json, &schema.shape) {
         (Json::Null, _) => Some(Value::Null),
@@ -38,7 +37,7 @@ pub(super) fn read<'a>(json: &'a Json, schema: &'a Node, meter: &mut Meter) -> O
 fn formatted<'a>(text: &str, shape: &Shape, meter: &mut Meter) -> Outcome<'a> {
     meter.scan(text.len())?;
     let (format, value) = match shape {
-        Shape::Duration => ("duration", library::parse_schema_duration(text).map(Value::Duration)),
+        Shape::Duration => ("duration", duration::parse_schema_duration(text).map(Value::Duration)),
         Shape::Date => ("date formatted string", Timestamp::parse_date(text).map(Value::Timestamp)),
         Shape::DateTime => ("date-time formatted string", Timestamp::parse_date_time(text).map(Value::Timestamp)),
         _ => match URL_SAFE.decode(text).or_else(|_| STANDARD.decode(text)) {
@@ -85,7 +84,7 @@ fn write(value: &Value<'_>, path: Option<&str>, meter: &mut Meter) -> Result<Jso
         Value::Uint(value) => Json::from(*value),
         Value::Double(value) if value.is_finite() => Json::from(*value),
         Value::Bytes(bytes) => Json::from(STANDARD.encode(bytes)),
-        Value::String(_) | Value::Duration(_) | Value::Timestamp(_) => Json::from(library::to_text(value)?),
+        Value::String(_) | Value::Duration(_) | Value::Timestamp(_) => Json::from(to_text(value)?),
         Value::Optional(Some(value)) => write(value, path, meter)?,
         Value::List(List::Input(elements, _)) => {
             elements.iter().try_for_each(|element| count(element, meter))?;

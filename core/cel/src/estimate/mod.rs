@@ -1,10 +1,12 @@
 //! Estimates the worst-case cost of a checked tree, from the sizes that the schema allows.
 
-use super::{CREATE_LIST, CREATE_MAP, CREATE_OBJECT, MacroCost, calls, pairs};
-use crate::check::{Call, Element, Macro, MacroKind, Node, Op, Selection};
-use crate::schema::{self, MAP_KEY, Shape, unescape};
-use crate::syntax::Literal;
+mod calls;
+
+use crate::cost::{CREATE_LIST, CREATE_MAP, CREATE_OBJECT, MacroCost, pairs};
+use crate::syntax::{Literal, MacroKind, Selection};
+use crate::tree::{Call, Element, Macro, Node, Op};
 use crate::types::Type;
+use crate::types::schema::{self, MAP_KEY, Shape, unescape};
 
 pub(crate) fn estimate(root: &Node, schema: Option<&schema::Node>) -> u64 {
     Estimator { schema, locals: Vec::new() }.estimate(root).cost
@@ -12,37 +14,37 @@ pub(crate) fn estimate(root: &Node, schema: Option<&schema::Node>) -> u64 {
 
 /// The range of the length of a string, list or map.
 #[derive(Clone, Copy)]
-pub(super) struct Size {
-    pub(super) min: u64,
-    pub(super) max: u64,
+struct Size {
+    min: u64,
+    max: u64,
 }
 
 impl Size {
-    pub(super) const UNKNOWN: Self = Self::up_to(u64::MAX);
+    const UNKNOWN: Self = Self::up_to(u64::MAX);
 
-    pub(super) const fn up_to(max: u64) -> Self {
+    const fn up_to(max: u64) -> Self {
         Self { min: 0, max }
     }
 
-    pub(super) fn exactly(size: u64) -> Self {
+    fn exactly(size: u64) -> Self {
         Self { min: size, max: size }
     }
 
-    pub(super) fn union(self, other: Self) -> Self {
+    fn union(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
 }
 
 /// The sizes of the keys and values in a list or map that the expression builds.
 #[derive(Clone, Copy)]
-pub(super) struct Entries {
+struct Entries {
     key: Size,
-    pub(super) value: Size,
+    value: Size,
     is_list: bool,
 }
 
 impl Entries {
-    pub(super) fn union(left: Option<Self>, right: Option<Self>) -> Option<Self> {
+    fn union(left: Option<Self>, right: Option<Self>) -> Option<Self> {
         let (left, right) = (left?, right?);
         Some(Self { key: left.key.union(right.key), value: left.value.union(right.value), is_list: left.is_list })
     }
@@ -54,7 +56,7 @@ impl Entries {
 
 /// Where in the schema a value is assumed to come from.
 #[derive(Clone, Copy, Default)]
-pub(super) enum Origin<'s> {
+enum Origin<'s> {
     /// The result of a call or a literal.
     #[default]
     Computed,
@@ -63,26 +65,26 @@ pub(super) enum Origin<'s> {
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Estimate<'s> {
-    pub(super) cost: u64,
-    pub(super) size: Option<Size>,
-    pub(super) entries: Option<Entries>,
-    pub(super) origin: Origin<'s>,
+struct Estimate<'s> {
+    cost: u64,
+    size: Option<Size>,
+    entries: Option<Entries>,
+    origin: Origin<'s>,
 }
 
 impl Estimate<'_> {
-    pub(super) fn size(&self) -> Size {
+    fn size(&self) -> Size {
         self.size.unwrap_or(Size::UNKNOWN)
     }
 }
 
 impl<'s> Origin<'s> {
-    pub(super) fn size(self) -> Option<Size> {
+    fn size(self) -> Option<Size> {
         if let Self::Path(Some(node)) = self { Some(Size::up_to(node.max_size)) } else { None }
     }
 
     /// Kubernetes takes the first step of every path to be `self`, so a step from a computed value leads to the root.
-    pub(super) fn step(
+    fn step(
         self,
         root: Option<&'s schema::Node>,
         child: impl FnOnce(&'s schema::Node) -> Option<&'s schema::Node>,
@@ -229,7 +231,7 @@ fn macro_estimate<'s>(inner: &Macro, range: &Estimate<'s>, filter: u64, body: &E
     Estimate { cost, size, entries, origin: Origin::Computed }
 }
 
-pub(super) fn sum(costs: impl IntoIterator<Item = u64>) -> u64 {
+fn sum(costs: impl IntoIterator<Item = u64>) -> u64 {
     costs.into_iter().fold(0, u64::saturating_add)
 }
 

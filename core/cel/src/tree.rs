@@ -3,7 +3,7 @@
 use crate::cost::Cost;
 use crate::environment::Variable;
 use crate::library::{Function, Overload, Pattern};
-use crate::syntax::Literal;
+use crate::syntax::{Literal, MacroKind, Selection};
 use crate::types::Type;
 
 #[derive(Debug)]
@@ -47,16 +47,6 @@ pub(crate) enum Op {
     Macro(Box<Macro>),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Selection {
-    /// `a.b`
-    Required,
-    /// `a.?b`
-    Optional,
-    /// `has(a.b)`
-    Presence,
-}
-
 #[derive(Debug)]
 pub(crate) struct Element {
     pub(crate) value: Node,
@@ -84,20 +74,6 @@ pub(crate) struct Macro {
     pub(crate) two_variables: bool,
     pub(crate) filter: Option<Node>,
     pub(crate) body: Node,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MacroKind {
-    All,
-    Exists,
-    ExistsOne,
-    /// `map`, `filter` and `transformList`.
-    TransformList,
-    TransformMap,
-    TransformMapEntry,
-    SortBy,
-    OptMap,
-    OptFlatMap,
 }
 
 impl Node {

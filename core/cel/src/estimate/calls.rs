@@ -1,11 +1,10 @@
 //! Estimates the cost of a call and the size of its result.
 
-use super::estimate::{Entries, Estimate, Origin, Size, sum};
-use super::{AUTHORIZE, Cost, contains_address, list_call, pairs, read, search, selector};
-use crate::check::Call;
-use crate::schema;
+use super::{Entries, Estimate, Origin, Size, sum};
+use crate::cost::{AUTHORIZE, Cost, contains_address, list_call, pairs, read, search, selector};
 use crate::syntax::Literal;
-use crate::types::{Opaque, Type};
+use crate::tree::Call;
+use crate::types::{Opaque, Type, schema};
 
 const MAX_ADDRESS_BYTES: u64 = 16;
 /// The cost of a named format for each unit of reading its argument.

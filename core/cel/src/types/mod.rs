@@ -1,9 +1,11 @@
 //! Static types, and the rules for combining them.
 
+pub(crate) mod schema;
+
 use std::fmt;
 use std::sync::Arc;
 
-use crate::schema::SchemaType;
+use self::schema::SchemaType;
 
 pub(crate) const DURATION_NAME: &str = "google.protobuf.Duration";
 pub(crate) const TIMESTAMP_NAME: &str = "google.protobuf.Timestamp";

@@ -5,9 +5,8 @@ use std::rc::Rc;
 
 use serde_json::Value as Json;
 
-use super::value::enclosing_depth;
-use super::{Fault, Meter, Outcome, Text, Value, json};
-use crate::schema::{ANY, ListType, Node, Shape, unescape};
+use super::{Fault, Meter, Outcome, Text, Value, enclosing_depth, json};
+use crate::types::schema::{ANY, ListType, Node, Shape, unescape};
 
 /// The memory of a list or map apart from its elements, in units of one element.
 const LIST_OVERHEAD: usize = 3;
@@ -32,7 +31,7 @@ impl<'a> List<'a> {
         Self::build_as(elements, &ListType::Atomic, meter)
     }
 
-    pub(super) fn build_as(elements: Vec<Value<'a>>, list_type: &'a ListType, meter: &mut Meter) -> Outcome<'a> {
+    pub(crate) fn build_as(elements: Vec<Value<'a>>, list_type: &'a ListType, meter: &mut Meter) -> Outcome<'a> {
         meter.allocate_values(LIST_OVERHEAD)?;
         let depth = enclosing_depth(&elements)?;
         Ok(Value::List(Self::Built(Rc::new(BuiltList { elements: elements.into(), list_type, depth }))))
@@ -76,7 +75,7 @@ impl<'a> List<'a> {
         (0..self.len()).map(|index| self.at(index, meter)).collect()
     }
 
-    pub(super) fn list_type(&self) -> &'a ListType {
+    pub(crate) fn list_type(&self) -> &'a ListType {
         match self {
             Self::Input(_, Node { shape: Shape::List(_, list_type), .. }) => list_type,
             Self::Input(..) => &ListType::Atomic,
@@ -84,7 +83,7 @@ impl<'a> List<'a> {
         }
     }
 
-    pub(super) fn depth(&self) -> u8 {
+    pub(crate) fn depth(&self) -> u8 {
         if let Self::Built(list) = self { list.depth } else { 0 }
     }
 }
@@ -172,7 +171,7 @@ impl<'a> Map<'a> {
     }
 
     /// Looks up a name that is not escaped. In an object, a null or undeclared property is absent.
-    pub(super) fn property(&self, name: &str, meter: &mut Meter) -> Result<Option<Value<'a>>, Fault> {
+    pub(crate) fn property(&self, name: &str, meter: &mut Meter) -> Result<Option<Value<'a>>, Fault> {
         let (entries, schema) = match self {
             Self::Input(entries, schema) => (*entries, *schema),
             Self::Built(map) => return Ok(map.entries.get(&Key::String(Text::Shared(name.into()))).cloned()),
@@ -197,17 +196,17 @@ impl<'a> Map<'a> {
         Ok(self.get(key, meter)?.unwrap_or(Value::Null))
     }
 
-    pub(super) fn initializer(&self) -> Option<&'a str> {
+    pub(crate) fn initializer(&self) -> Option<&'a str> {
         if let Self::Built(map) = self { map.initializer } else { None }
     }
 
-    pub(super) fn depth(&self) -> u8 {
+    pub(crate) fn depth(&self) -> u8 {
         if let Self::Built(map) = self { map.depth } else { 0 }
     }
 }
 
 /// Returns the value of a whole number of any numeric type.
-pub(super) fn integer(value: &Value<'_>) -> Option<i128> {
+pub(crate) fn integer(value: &Value<'_>) -> Option<i128> {
     match *value {
         Value::Int(number) => Some(number.into()),
         Value::Uint(number) => Some(number.into()),

@@ -1,17 +1,56 @@
 //! Run-time values. Strings, lists and maps of the input are borrowed, and converted one level at a time.
 
+mod collections;
+mod compare;
+pub(crate) mod duration;
+pub(crate) mod json;
+mod meter;
+mod opaque;
+mod text;
+mod timestamp;
+
 use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::rc::Rc;
 
-use super::{Fault, List, Map, Meter, Outcome};
+pub(crate) use collections::{Key, List, Map, integer};
+pub(crate) use compare::{concatenate, contains, equal, order};
+pub use meter::Budget;
+pub(crate) use meter::Meter;
+pub(crate) use opaque::{Access, Cidr, NamedFormat, Quantity, Url};
+pub(crate) use text::to_text;
+pub(crate) use timestamp::Timestamp;
+
 use crate::authorizer::Decision;
-use crate::library::{Access, Cidr, NamedFormat, Quantity, Timestamp, Url};
 use crate::types::{DURATION_NAME, Opaque, TIMESTAMP_NAME};
 
 /// The limit on the nesting of the values that an expression builds, which are compared and dropped recursively.
 const MAX_NESTING: u8 = 64;
+
+pub(crate) type Outcome<'a> = Result<Value<'a>, Fault>;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Fault {
+    /// An error that `&&`, `||`, `all` and `exists` ignore if another operand decides the result.
+    Error(String),
+    /// Like `Error`: the arguments of a call have the wrong types.
+    NoOverload,
+    /// Ends the evaluation.
+    Limit,
+}
+
+impl From<String> for Fault {
+    fn from(message: String) -> Self {
+        Self::Error(message)
+    }
+}
+
+impl From<&str> for Fault {
+    fn from(message: &str) -> Self {
+        Self::Error(message.to_owned())
+    }
+}
 
 #[derive(Clone)]
 pub(crate) enum Value<'a> {
@@ -120,7 +159,7 @@ impl<'a> Value<'a> {
 }
 
 /// Returns the nesting depth of a new container with the given elements.
-pub(super) fn enclosing_depth<'v, 'a: 'v>(elements: impl IntoIterator<Item = &'v Value<'a>>) -> Result<u8, Fault> {
+fn enclosing_depth<'v, 'a: 'v>(elements: impl IntoIterator<Item = &'v Value<'a>>) -> Result<u8, Fault> {
     match elements.into_iter().map(Value::depth).max().unwrap_or(0) {
         MAX_NESTING.. => Err(format!("value is nested more than {MAX_NESTING} levels deep").into()),
         depth => Ok(depth + 1),

@@ -16,8 +16,8 @@ const BYTES_PER_STEP: usize = 32;
 /// The cost that a series of evaluations may still incur. The default is [`COST_BUDGET`].
 #[derive(Clone, Debug)]
 pub struct Budget {
-    pub(super) cost: u64,
-    pub(super) steps: u64,
+    pub(crate) cost: u64,
+    pub(crate) steps: u64,
 }
 
 impl Budget {
@@ -42,12 +42,12 @@ impl Default for Budget {
 
 pub(crate) struct Meter {
     /// The cost of the current expression.
-    pub(super) cost: u64,
-    pub(super) steps_left: u64,
+    pub(crate) cost: u64,
+    pub(crate) steps_left: u64,
     /// The memory of the values that the current expression may still refer to.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// The memory of the results of lazy variables.
-    pub(super) retained_bytes: usize,
+    pub(crate) retained_bytes: usize,
 }
 
 impl Default for Meter {

@@ -1,10 +1,10 @@
 //! Durations in nanoseconds, as text.
 
 const MICROSECOND: i128 = 1_000;
-pub(super) const MILLISECOND: i128 = 1_000 * MICROSECOND;
-pub(super) const SECOND: i128 = 1_000 * MILLISECOND;
-pub(super) const MINUTE: i128 = 60 * SECOND;
-pub(super) const HOUR: i128 = 60 * MINUTE;
+pub(crate) const MILLISECOND: i128 = 1_000 * MICROSECOND;
+pub(crate) const SECOND: i128 = 1_000 * MILLISECOND;
+pub(crate) const MINUTE: i128 = 60 * SECOND;
+pub(crate) const HOUR: i128 = 60 * MINUTE;
 
 /// The units of the OpenAPI format `duration`: abbreviations, the prefix of the full name, and the length.
 const SCHEMA_UNITS: [(&[&str], &str, i128); 8] = [
@@ -19,7 +19,7 @@ const SCHEMA_UNITS: [(&[&str], &str, i128); 8] = [
 ];
 
 /// Parses the syntax of Go, such as `-1h30.5m`.
-pub(super) fn parse(text: &str) -> Option<i64> {
+pub(crate) fn parse(text: &str) -> Option<i64> {
     corten_base::duration::parse_nanos(text).ok()
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn parse_schema_duration(text: &str) -> Option<i64> {
     })
 }
 
-pub(super) fn to_text(nanoseconds: i64) -> String {
+pub(crate) fn to_text(nanoseconds: i64) -> String {
     let (whole, fraction) = (i128::from(nanoseconds) / SECOND, i128::from(nanoseconds) % SECOND);
     format!("{}s", whole as f64 + fraction as f64 / SECOND as f64)
 }
