@@ -15,12 +15,10 @@ use ring::hmac;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
-use super::leaf::{CertSpec, set_validity};
+use super::spec::{CertSpec, EARLIEST_SECOND, set_validity};
 use super::{Credentials, PkiError, files};
 
 const LIFETIME_DAYS: u32 = 3650;
-/// 2025-01-01 in Unix time. No correct clock is earlier, so a CA is valid from then, whatever the clock said at its creation.
-pub(super) const EARLIEST_SECOND: i64 = 1_735_689_600;
 /// Serial number of a backdated copy. The default derives from the key, and so would equal the original's.
 const BACKDATED_SERIAL: u64 = 2;
 const FRONT_PROXY_NAME: &str = "corten-front-proxy-ca";

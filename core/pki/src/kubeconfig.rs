@@ -25,19 +25,12 @@ pub struct UserKubeconfig<'a> {
     pub namespace: Option<&'a str>,
 }
 
-impl super::Pki {
-    /// Returns a kubeconfig whose context is named `USER@corten`.
-    #[must_use]
-    pub fn user_kubeconfig(&self, config: &UserKubeconfig<'_>) -> String {
+impl UserKubeconfig<'_> {
+    pub(super) fn render(&self, ca_pem: &str) -> String {
         // Quoted, because YAML reads names such as `no` and `1` as other types.
-        let user = format!("{:?}", config.user);
-        let context = format!("{}@corten", config.user);
-        document(
-            &UserKubeconfig { user: &user, ..*config },
-            &context,
-            self.kubeconfig_ca(),
-            &format!("token: {}", config.token),
-        )
+        let user = format!("{:?}", self.user);
+        let context = format!("{}@corten", self.user);
+        document(&UserKubeconfig { user: &user, ..*self }, &context, ca_pem, &format!("token: {}", self.token))
     }
 }
 

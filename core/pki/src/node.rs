@@ -15,7 +15,7 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
 
 use super::live::ReloadableCert;
-use super::{ClusterCa, Credentials, PkiError, files, leaf, tls};
+use super::{ClusterCa, Credentials, PkiError, files, spec, tls};
 
 const CA_FILE: &str = "ca.crt";
 const TRUST_FILE: &str = "trusted.crt";
@@ -137,7 +137,7 @@ impl NodePki {
         if let NodeUsage::Server(first, second) = usage {
             let names = &parsed.subject_alternative_name().ok()??.value.general_names;
             for address in [first].into_iter().chain(second) {
-                let covers = |name: &&GeneralName<'_>| matches!(name, GeneralName::IPAddress(bytes) if leaf::address(bytes) == Some(address));
+                let covers = |name: &&GeneralName<'_>| matches!(name, GeneralName::IPAddress(bytes) if spec::address(bytes) == Some(address));
                 names.iter().find(covers)?;
             }
         }

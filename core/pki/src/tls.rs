@@ -15,7 +15,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::live::ReloadableCert;
-use super::{ADMINISTRATORS, ClusterCa, NODES, PkiError};
+use super::{ADMINISTRATORS, ClusterCa, Credentials, NODES, PkiError};
 
 /// ALPN protocol names.
 pub(super) const HTTP1: &[u8] = b"http/1.1";
@@ -34,6 +34,13 @@ impl ResolvesClientCert for ReloadableCert {
 
     fn has_certs(&self) -> bool {
         true
+    }
+}
+
+impl ClusterCa {
+    /// Returns a TLS configuration for HTTP/2 connections to the API server, with a client certificate if one is given.
+    pub fn api_tls(&self, credentials: Option<Credentials>) -> Result<Arc<ClientConfig>, PkiError> {
+        client(self, credentials.map(ReloadableCert::new).transpose()?, HTTP2)
     }
 }
 

@@ -1,15 +1,12 @@
 //! The CA certificate as a client sees it, and how a joining node comes to trust it.
 
-use std::sync::Arc;
-
-use rustls::{ClientConfig, Error};
+use rustls::Error;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
 use x509_parser::parse_x509_certificate;
 
-use super::live::ReloadableCert;
-use super::{Credentials, PkiError, bundle, tls};
+use super::{PkiError, bundle};
 
 /// The certificate of a cluster's CA.
 #[derive(Clone, Debug, Eq)]
@@ -71,10 +68,5 @@ impl ClusterCa {
     #[must_use]
     pub fn fingerprint(&self) -> String {
         hex::encode(Sha256::digest(&self.der))
-    }
-
-    /// Returns a TLS configuration for HTTP/2 connections to the API server, with a client certificate if one is given.
-    pub fn api_tls(&self, client: Option<Credentials>) -> Result<Arc<ClientConfig>, PkiError> {
-        tls::client(self, client.map(ReloadableCert::new).transpose()?, tls::HTTP2)
     }
 }

@@ -11,10 +11,8 @@ use corten_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::authority::{self, Authority};
-use super::{ClusterCa, Pki, PkiError, SHARED_FILES, bundle, files};
+use super::{ClusterCa, PkiError, ROTATION_FILE, SHARED_FILES, bundle, files};
 
-/// The file that holds a [`Rotation`].
-pub const ROTATION_FILE: &str = "rotation.json";
 const VERSION: u32 = 1;
 /// A client can verify the servers with a CA that is this many rotations old.
 const MAX_CROSS_CERTIFICATES: usize = 3;
@@ -61,9 +59,9 @@ pub struct Rotation {
     version: u32,
     phase: KeyPhase,
     new: Keys,
-    old: Option<Keys>,
+    pub(super) old: Option<Keys>,
     /// The fingerprints of all earlier CAs, oldest first.
-    former_fingerprints: Vec<String>,
+    pub(super) former_fingerprints: Vec<String>,
     /// The digests of their public keys, and of their front-proxy CAs'.
     former_keys: Vec<String>,
     /// Each CA as signed by its predecessor, newest first.
@@ -71,19 +69,24 @@ pub struct Rotation {
 }
 
 impl Rotation {
-    /// Generates the successors of the keys that `pki` uses.
-    pub fn begin(pki: &Pki, now: Timestamp) -> Result<Self, PkiError> {
+    /// Generates the successors of the current CA, which has this fingerprint, and of the service account key.
+    pub(super) fn after(
+        last: Option<&Self>,
+        current: &Authority,
+        fingerprint: String,
+        service_account_key: &str,
+        now: Timestamp,
+    ) -> Result<Self, PkiError> {
         let authority = Authority::load(None, now)?;
-        let old = Keys::new(&pki.authority, pki.service_account_key.clone())?;
-        let last = pki.rotation();
+        let old = Keys::new(current, service_account_key.to_owned())?;
         let mut former_fingerprints = last.map(|last| last.former_fingerprints.clone()).unwrap_or_default();
-        former_fingerprints.push(pki.trusted.fingerprint());
+        former_fingerprints.push(fingerprint);
         let mut former_keys = last.map(|last| last.former_keys.clone()).unwrap_or_default();
         former_keys.extend(bundle::key_digest(&old.certificate));
         former_keys.extend(bundle::key_digest(&old.front_proxy_certificate));
         let mut cross_certificates = last.map(|last| last.cross_certificates.clone()).unwrap_or_default();
         cross_certificates.truncate(MAX_CROSS_CERTIFICATES - 1);
-        cross_certificates.insert(0, pki.authority.cross_sign(&authority, now)?);
+        cross_certificates.insert(0, current.cross_sign(&authority, now)?);
         Ok(Self {
             version: VERSION,
             phase: KeyPhase::Trust,
@@ -194,33 +197,6 @@ pub fn cluster_fingerprint(dir: &Path) -> Option<String> {
     match Rotation::load(dir).ok()? {
         Some(rotation) => rotation.former_fingerprints.into_iter().next(),
         None => Some(ClusterCa::parse(files::read(&dir.join("ca.crt")).ok()??).ok()?.fingerprint()),
-    }
-}
-
-impl Pki {
-    /// Returns the latest rotation, in the phase in which the PKI was opened.
-    #[must_use]
-    pub fn rotation(&self) -> Option<&Rotation> {
-        self.rotation.as_ref()
-    }
-
-    /// Returns the number of earlier CAs that it no longer accepts.
-    #[must_use]
-    pub fn retired_cas(&self) -> usize {
-        self.rotation().map_or(0, |last| last.former_fingerprints.len().saturating_sub(last.old.is_some().into()))
-    }
-
-    /// Returns the same as [`cluster_fingerprint`].
-    #[must_use]
-    pub fn cluster_fingerprint(&self) -> String {
-        let first = self.rotation().and_then(|rotation| rotation.former_fingerprints.first().cloned());
-        first.unwrap_or_else(|| self.trusted.fingerprint())
-    }
-
-    /// During a rotation, returns the service account key that is accepted but does not sign.
-    #[must_use]
-    pub fn other_service_account_key(&self) -> Option<&str> {
-        Some(&self.rotation()?.keys().1?.service_account_key)
     }
 }
 

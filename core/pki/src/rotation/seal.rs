@@ -9,7 +9,7 @@ use ring::hmac;
 use ring::rand::SystemRandom;
 
 use super::{ROTATION_FILE, Rotation};
-use crate::Pki;
+use crate::authority::Authority;
 
 impl Rotation {
     /// Encrypts it for the holders of the old CA's key. Returns `None` once that is retired, or without randomness.
@@ -22,12 +22,11 @@ impl Rotation {
         Some(STANDARD.encode([&nonce[..], &bytes].concat()))
     }
 
-    /// Reverses [`Self::seal`]. Returns `None` unless `pki` signs with the old CA.
-    #[must_use]
-    pub fn unseal(sealed: &str, pki: &Pki) -> Option<Self> {
+    /// Reverses [`Self::seal`]. Returns `None` unless `authority` is the old CA.
+    pub(crate) fn decrypt(sealed: &str, authority: &Authority) -> Option<Self> {
         let mut bytes = STANDARD.decode(sealed).ok()?;
         let (nonce, encrypted) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
-        let cipher = cipher(&pki.authority.key().serialize_pem())?;
+        let cipher = cipher(&authority.key().serialize_pem())?;
         let plain = cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), encrypted).ok()?;
         Self::decode(Path::new(ROTATION_FILE), plain).ok()
     }

@@ -5,7 +5,7 @@ use corten_base::Clock;
 use rustls::{ClientConnection, Connection, ServerConnection};
 
 use super::*;
-use crate::PkiOptions;
+use crate::{Pki, PkiOptions};
 
 const PHASES: [KeyPhase; 3] = [KeyPhase::Trust, KeyPhase::Issue, KeyPhase::Retire];
 

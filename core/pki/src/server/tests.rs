@@ -5,6 +5,7 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::FromDer;
 
 use super::*;
+use crate::{NodeUsage, SHARED_FILES, SigningRequest, valid_from};
 
 fn options(node: &str) -> PkiOptions {
     PkiOptions {
