@@ -13,8 +13,8 @@ use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, INGRESS_ERROR_ANNOTAT
 use corten_client::Key;
 use kube::ResourceExt;
 
-use crate::object::{Kind, Object, Objects};
-use crate::providers::ProviderErrors;
+use crate::metadata::Kind;
+use crate::object::{Object, Objects};
 use crate::secret::Secret;
 
 /// Makes a worker run the proxy. A node cannot give itself a label of this domain.
@@ -244,3 +244,6 @@ pub(crate) fn host_ports(pod: &core::Pod) -> Option<(String, Vec<u16>)> {
     let ports: Vec<u16> = ports.filter_map(|port| port.host_port?.try_into().ok()).collect();
     Some((spec.node_name.as_ref().filter(|_| !ports.is_empty())?.clone(), ports))
 }
+
+/// The error of each provider that has one, by its key in the table.
+pub(crate) type ProviderErrors = BTreeMap<Arc<str>, String>;

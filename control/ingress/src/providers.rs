@@ -8,15 +8,15 @@ use corten_base::Backoff;
 use corten_oidc::{HttpClient, Provider, Remote};
 use futures::{StreamExt, stream};
 use ipnet::IpNet;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Controller, REFRESH_INTERVAL};
+use crate::REFRESH_INTERVAL;
+use crate::inputs::ProviderErrors;
+use crate::plan::Plans;
 
 const CONCURRENT_CHECKS: usize = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), 2, Duration::from_mins(2));
-
-/// The error of each provider that has one, by its key in the table.
-pub(crate) type ProviderErrors = BTreeMap<Arc<str>, String>;
 
 struct Check {
     issuer: Remote,
@@ -25,8 +25,7 @@ struct Check {
     error: Option<String>,
 }
 
-pub(crate) async fn run(controller: &Controller) {
-    let mut plans = controller.plans.subscribe();
+pub(crate) async fn run(internal_ranges: &[IpNet], published: &watch::Sender<ProviderErrors>, mut plans: Plans) {
     let mut checks = BTreeMap::<Arc<str>, Check>::new();
     loop {
         let providers = plans.borrow_and_update().as_ref().map(|plan| plan.table.providers.clone()).unwrap_or_default();
@@ -36,12 +35,10 @@ pub(crate) async fn run(controller: &Controller) {
             checks.entry(key).or_insert_with(new);
         }
         let due = checks.values_mut().filter(|check| check.due <= Instant::now());
-        let started = Vec::from_iter(due.map(|check| check.run(&controller.config.internal_ranges)));
+        let started = Vec::from_iter(due.map(|check| check.run(internal_ranges)));
         stream::iter(started).buffer_unordered(CONCURRENT_CHECKS).count().await;
         let errors = checks.iter().filter_map(|(key, check)| Some((Arc::clone(key), check.error.clone()?))).collect();
-        controller
-            .provider_errors
-            .send_if_modified(|known: &mut ProviderErrors| std::mem::replace(known, errors) != *known);
+        published.send_if_modified(|known: &mut ProviderErrors| std::mem::replace(known, errors) != *known);
         let next = checks.values().map(|check| check.due).min().unwrap_or(Instant::now() + REFRESH_INTERVAL);
         let _ = timeout_at(next, plans.changed()).await;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::Event;
 use corten_api::well_known::{INGRESS_CLASS, INGRESS_CONTROLLER};
-use corten_base::Backoff;
+use corten_base::{Backoff, Clock};
 use corten_client::{Api, Client, Recorder, error_message};
 use futures::future::join_all;
 use kube::Resource;
@@ -16,11 +16,12 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use crate::inputs::SERVICE_NAME_LABEL;
-use crate::object::{Fields, GATEWAY_GROUP, Kind, Object};
-use crate::plan::{OWNERS_CONFIG_MAP, POOL_SERVICE, Plan, Problem, Problems, Report};
-use crate::{Controller, NAMESPACE, REFRESH_INTERVAL, RETRY_DELAY};
+use crate::metadata::{GATEWAY_GROUP, Kind};
+use crate::names::FIELD_MANAGER;
+use crate::object::{Fields, Object};
+use crate::plan::{OWNERS_CONFIG_MAP, POOL_SERVICE, Plan, Plans, Problem, Problems, Report};
+use crate::{NAMESPACE, REFRESH_INTERVAL, RETRY_DELAY};
 
-pub(crate) const FIELD_MANAGER: &str = "corten-ingress";
 /// The source of the events.
 pub(crate) const COMPONENT: &str = "ingress-controller";
 const CONCURRENT_WRITES: usize = 8;
@@ -29,7 +30,7 @@ const MAX_EVENTS: usize = 5;
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 struct Publisher<'a> {
-    controller: &'a Controller,
+    clock: &'a Clock,
     recorder: &'a Recorder,
     client: &'a Client,
     /// The problems of each object, by UID, and when they were recorded.
@@ -39,10 +40,10 @@ struct Publisher<'a> {
     applied_pool: Option<[Value; 2]>,
 }
 
-pub(crate) async fn run(controller: &Controller, recorder: &Recorder) {
-    let (client, (recorded, ingresses, applied_pool)) = (controller.informers.client(), Default::default());
-    let mut publisher = Publisher { controller, recorder, client, recorded, ingresses, applied_pool };
-    let (mut plans, mut backoff) = (controller.plans.subscribe(), Backoff::new(RETRY_DELAY, 2, Duration::from_mins(1)));
+pub(crate) async fn run(client: &Client, recorder: &Recorder, clock: &Clock, mut plans: Plans) {
+    let (recorded, ingresses, applied_pool) = Default::default();
+    let mut publisher = Publisher { clock, recorder, client, recorded, ingresses, applied_pool };
+    let mut backoff = Backoff::new(RETRY_DELAY, 2, Duration::from_mins(1));
     let mut has_inherited = false;
     loop {
         let plan = plans.borrow_and_update().clone();
@@ -86,7 +87,7 @@ impl Publisher<'_> {
     /// Repeats a warning for as long as it holds, and says when none does any longer. Returns whether a report waits.
     fn record_events(&mut self, plan: &Plan) -> bool {
         let mut is_waiting = false;
-        let (mut previous, clock) = (std::mem::take(&mut self.recorded), &self.controller.clock);
+        let (mut previous, clock) = (std::mem::take(&mut self.recorded), self.clock);
         let none = Problems::new();
         let own = plan.reports.iter().map(|report| (&report.object, &report.problems));
         for (object, problems) in own.chain(plan.foreign.iter().map(|object| (object, &none))) {

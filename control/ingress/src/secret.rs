@@ -14,8 +14,10 @@ use corten_routes::{Certificate, IdentityProvider, Passwords};
 use kube::ResourceExt;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 
-use crate::acme::DIRECTORY_ANNOTATION;
+use crate::names::DIRECTORY_ANNOTATION;
 
+/// The most names in one certificate, which is the limit of Let's Encrypt.
+pub(crate) const MAX_NAMES: usize = 100;
 const MAX_BYTES: usize = 64 << 10;
 /// A ConfigMap that routes use is read like a Secret, whose name begins with this. No real name has a slash.
 pub(crate) const CONFIG_MAP_PREFIX: &str = "configmaps/";

@@ -18,7 +18,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::NAMESPACE;
 use crate::inputs::{Cluster, Inputs, host_ports};
-use crate::object::{Kind, Metadata, Object, Objects};
+use crate::metadata::{Kind, Metadata};
+use crate::object::{Object, Objects};
 use crate::plan::OWNERS_CONFIG_MAP;
 use crate::secret::{CONFIG_MAP_PREFIX, Secret};
 

@@ -12,13 +12,14 @@ use futures::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use super::AcmeConfig;
 use super::cluster::{Cluster, StoreError};
 use super::order::{Failure, Session};
 use super::renewal_info::{self, Advice};
 use super::schedule::{Held, Step, View, Wanted};
 use super::state::{Failures, Names, State, VERSION};
 use super::transport::{Http, Transport};
-use super::{AcmeConfig, DIRECTORY_ANNOTATION};
+use crate::names::DIRECTORY_ANNOTATION;
 use crate::plan::{Order, Plan};
 use crate::secret::{Secret, Tls};
 use crate::{REFRESH_INTERVAL, RETRY_DELAY};
@@ -170,7 +171,7 @@ impl<'a> Manager<'a> {
             let unknown = || StoreError::Other(format!("Secret {key} is damaged or from a later release; delete it"));
             progress.state = state.map(|state| state.ok_or_else(unknown)).transpose()?.unwrap_or_default();
             progress.version = secret.and_then(|secret| secret.metadata.resource_version);
-            progress.state.set_options(format!("{:.16}", super::hash(&format!("{:?}", self.config))), now);
+            progress.state.set_options(format!("{:.16}", crate::names::hash(&format!("{:?}", self.config))), now);
             progress.is_loaded = true;
         }
         let before = progress.state.clone();

@@ -12,10 +12,10 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::StoreError;
-use super::dns::Record;
 use super::manager::{Manager, Progress};
 use super::state::Names;
 use super::transport::Transport;
+use crate::dns::Record;
 use crate::secret::{Secret, wildcard};
 
 /// After this time, the order is continued by the next attempt.

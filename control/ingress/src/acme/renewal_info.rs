@@ -55,7 +55,7 @@ pub(super) async fn check(
 
 /// Picks the same point of a window on every server. It leaves time for failures, and never follows the issuance at once.
 fn choose(id: &str, tls: &Tls, (start, end): (Timestamp, Timestamp)) -> Timestamp {
-    let fraction = f64::from(u16::from_str_radix(&super::hash(id)[..4], 16).unwrap_or_default()) / 65536.0;
+    let fraction = f64::from(u16::from_str_radix(&crate::names::hash(id)[..4], 16).unwrap_or_default()) / 65536.0;
     let time = start + end.duration_since(start).unsigned_abs().mul_f64(fraction);
     let earliest = tls.not_before + (tls.lifetime() / 10).min(Duration::from_hours(36));
     time.max(earliest).min(tls.not_after - tls.lifetime() / 6)

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use corten_base::Timestamp;
 
-use super::MAX_NAMES;
 use super::state::{Names, State};
-use crate::secret::Tls;
+use crate::secret::{MAX_NAMES, Tls};
 
 /// The longest time for which a failing host holds back the renewal of the others.
 const MAX_GRACE: Duration = Duration::from_hours(3 * 24);

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use corten_routes::{Protocol, Rewrite, Route};
 
-use crate::object::{Kind, Metadata};
-use crate::plan::{RULE_BYTES, encoded_length};
+use crate::metadata::{Kind, Metadata};
+use crate::size::{RULE_BYTES, encoded_length};
 pub(crate) use access::PasswordSource;
 pub(crate) use canary::Canary;
 use reader::Reader;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::unsupported::{self, Effect};
 use super::values::{self, Parsed};
-use crate::object::Metadata;
+use crate::metadata::Metadata;
 
 const OWN_DOMAIN: &str = "ingress.corten.dev";
 const NGINX_DOMAIN: &str = "nginx.ingress.kubernetes.io";

@@ -9,12 +9,13 @@ use corten_routes::{BackendTls, Protocol};
 use serde_json::{Value, json};
 
 use super::conditions::{Conditions, merge_entries};
-use super::references::encoded_length;
 use super::{Planner, Problem, Problems, problem};
 use crate::annotations::TlsOptions;
 use crate::inputs::{Inputs, Port};
-use crate::object::{Fields, GATEWAY_GROUP, Kind, Object};
+use crate::metadata::{GATEWAY_GROUP, Kind};
+use crate::object::{Fields, Object};
 use crate::secret::config_map_key;
+use crate::size::encoded_length;
 
 /// The limit of the policy's schema.
 const MAX_ANCESTORS: usize = 16;
@@ -86,7 +87,7 @@ impl<'a> Planner<'a> {
         let (kind, name) = (reference.text("kind"), reference.text("name"));
         let key = match (reference.text("group"), kind) {
             ("", "ConfigMap") => config_map_key(policy.namespace(), name),
-            ("", "Secret") if super::is_object_name(name) => Key::new(policy.namespace(), name),
+            ("", "Secret") if crate::names::is_object_name(name) => Key::new(policy.namespace(), name),
             _ => return Err(problem("InvalidKind", format!("{name} must be a ConfigMap or a Secret"))),
         };
         let found = self.secret(&key).and_then(|found| found.ok_or("it does not exist")?.authorities());

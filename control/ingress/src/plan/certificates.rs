@@ -7,11 +7,11 @@ use std::time::Duration;
 use corten_client::Key;
 
 use super::ingress_classes::{CERT_MANAGER, replace_command};
-use super::references::{encoded_length, is_object_name};
 use super::{Order, Planner, Problem, Problems, hosts, problem};
-use crate::acme::MAX_NAMES;
+use crate::names::is_object_name;
 use crate::object::Object;
-use crate::secret::{Secret, Tls};
+use crate::secret::{MAX_NAMES, Secret, Tls};
+use crate::size::encoded_length;
 
 /// How long before its expiry a certificate causes a warning.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(14 * 24);

@@ -13,7 +13,8 @@ use super::conditions::Conditions;
 use super::hosts::ANY_HOST;
 use super::{HTTP_PORT, HTTPS_PORT, Planner, Problem, Problems, problem, routes};
 use crate::inputs::Inputs;
-use crate::object::{Fields, GATEWAY_GROUP, Kind, Object};
+use crate::metadata::{GATEWAY_GROUP, Kind};
+use crate::object::{Fields, Object};
 
 /// SSH, DNS and its server, the kubelet API and node ports.
 const RESERVED_PORTS: [RangeInclusive<u16>; 6] = [0..=0, 22..=22, 53..=53, 1001..=1009, 10250..=10250, 30000..=32767];

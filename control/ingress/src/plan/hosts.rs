@@ -9,7 +9,8 @@ use corten_base::Timestamp;
 use super::{Problem, problem};
 use crate::NAMESPACE;
 use crate::inputs::Inputs;
-use crate::object::{Fields, Kind, Object};
+use crate::metadata::Kind;
+use crate::object::{Fields, Object};
 
 /// Its key `owners` has a line `HOST NAMESPACE` for each host.
 pub(crate) const OWNERS_CONFIG_MAP: &str = "corten-ingress-hosts";

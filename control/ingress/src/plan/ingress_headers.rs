@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use corten_routes::Route;
 
-use super::references::encoded_length;
 use super::{Planner, Problems, problem};
 use crate::annotations::{header_name, header_template, header_value};
 use crate::object::Object;
 use crate::secret::config_map_key;
+use crate::size::encoded_length;
 
 type Headers = Vec<(String, String)>;
 

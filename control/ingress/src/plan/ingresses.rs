@@ -15,7 +15,8 @@ use super::ingress_classes::{self, Origin};
 use super::ingress_hosts::{self, Certificates};
 use super::sites::{self, Candidate};
 use super::{HTTP_PORT, HTTPS_PORT, Planner, Problems, canaries, ingress_headers, ingress_paths, problem, references};
-use crate::object::{Fields, Kind, Object};
+use crate::metadata::Kind;
+use crate::object::{Fields, Object};
 
 /// The unique key of a rule: the host, the path, and whether it is a default backend.
 type Position<'a> = (&'a str, Match, bool);

@@ -36,16 +36,14 @@ use serde_json::Value;
 
 use crate::Config;
 use crate::inputs::Inputs;
-use crate::object::{Kind, Object};
+use crate::metadata::Kind;
+use crate::object::Object;
 use crate::secret::{Secret, Tls};
 use budget::Share;
 use exposure::Exposure;
 pub(crate) use exposure::POOL_SERVICE;
 use hosts::Hosts;
 pub(crate) use hosts::OWNERS_CONFIG_MAP;
-pub(crate) use references::encoded_length;
-pub use references::is_object_name;
-pub(crate) use sites::RULE_BYTES;
 use sites::Sites;
 
 const HTTP_PORT: u16 = 80;
@@ -244,3 +242,6 @@ impl Plan {
         table
     }
 }
+
+/// Follows the latest plan, which is `None` until the inputs are known.
+pub(crate) type Plans = tokio::sync::watch::Receiver<Option<Arc<Plan>>>;

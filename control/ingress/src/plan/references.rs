@@ -14,21 +14,17 @@ use serde_json::Value;
 use super::{Planner, Problem, Problems, problem};
 use crate::annotations::PasswordSource;
 use crate::inputs::{AUTH_NAMESPACES_ANNOTATION, BACKEND_NAMESPACES_ANNOTATION, Port, Service};
-use crate::object::{Fields, Kind, Object};
+use crate::metadata::Kind;
+use crate::names::is_object_name;
+use crate::object::{Fields, Object};
 use crate::secret::{CONFIG_MAP_PREFIX, Secret};
+use crate::size::encoded_length;
 
 /// The Secrets that the routes of one namespace may name. Each is read, also if it does not exist.
 const MAX_NAMESPACE_SECRETS: usize = 4096;
 /// The encoded size of an entry without its content.
 const ENTRY_BYTES: usize = 512;
 const ENDPOINT_BYTES: usize = 24;
-
-/// Whether a name is safe in the path of a request to the API.
-#[must_use]
-pub fn is_object_name(name: &str) -> bool {
-    let is_letter = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
-    name.len() <= 253 && name.starts_with(is_letter) && name.chars().all(|it| is_letter(it) || it == '-' || it == '.')
-}
 
 impl<'a> Planner<'a> {
     /// Returns `None` if it does not exist.
@@ -261,10 +257,6 @@ fn service_of(host: &str) -> Option<Key> {
     let (name, namespace) =
         host.trim_end_matches('.').trim_end_matches(".cluster.local").strip_suffix(".svc")?.split_once('.')?;
     (!namespace.contains('.')).then(|| Key::new(namespace, name))
-}
-
-pub(crate) fn encoded_length(entry: &impl serde::Serialize) -> usize {
-    serde_json::to_vec(entry).map_or(0, |bytes| bytes.len())
 }
 
 /// Returns the options of a route that is not served.

@@ -5,7 +5,8 @@ use serde_json::Value;
 
 use super::sites;
 use crate::annotations::header_value;
-use crate::object::{Fields, Kind, Object};
+use crate::metadata::Kind;
+use crate::object::{Fields, Object};
 
 /// Returns a match, and the length of its path.
 pub(super) fn read(object: &Object, spec: &Value) -> Result<(Match, usize), String> {

@@ -12,7 +12,8 @@ use serde_json::Value;
 use super::sites::{self, Candidate};
 use super::{Planner, Problem, Problems, backend_tls, problem, references, route_matches};
 use crate::annotations::{header_name, header_value};
-use crate::object::{Fields, Kind, Object};
+use crate::metadata::Kind;
+use crate::object::{Fields, Object};
 
 const RULE_FIELDS: [&str; 6] = ["name", "matches", "filters", "backendRefs", "timeouts", "retry"];
 const MAX_RETRIES: u32 = 10;

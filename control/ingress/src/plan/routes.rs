@@ -14,7 +14,8 @@ use super::hosts::{ANY_HOST, covers, specificity};
 use super::route_rules::{self, Rules};
 use super::sites::Candidate;
 use super::{Planner, Problem, Problems, problem};
-use crate::object::{Fields, GATEWAY_GROUP, Kind, Object};
+use crate::metadata::{GATEWAY_GROUP, Kind};
+use crate::object::{Fields, Object};
 
 /// The first route and Gateway for each port, host, specificity of the host and match.
 type Claims<'a> = HashMap<(u16, &'a str, usize, Match), (&'a Object, &'a Object)>;

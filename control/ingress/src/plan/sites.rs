@@ -8,10 +8,10 @@ use corten_client::Key;
 use corten_routes::{Access, Action, PathMatch, Rule, Site};
 
 use super::{HTTP_PORT, HTTPS_PORT, Problem, Problems, Share, problem};
-use crate::object::{Kind, Object};
+use crate::metadata::Kind;
+use crate::object::Object;
+use crate::size::RULE_BYTES;
 
-/// The encoded size of a rule without options.
-pub(crate) const RULE_BYTES: usize = 1024;
 /// The encoded size of a site without its host, rules and certificates.
 const SITE_BYTES: usize = 128;
 /// The size of a certificate's key in a list, without its text.

@@ -13,6 +13,7 @@ use super::*;
 use crate::object::Fields;
 use crate::publish::is_applied;
 use crate::secret::config_map_key;
+use crate::size::encoded_length;
 
 fn load(yaml: &str) -> Inputs {
     fn typed<T: Typed>(mut value: Value) -> T {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use corten_base::Clock;
 use serde::Deserialize;
 
-use crate::plan::is_object_name;
+use crate::names::is_object_name;
 use cloudflare::Cloudflare;
 use rfc2136::Rfc2136;
 
@@ -43,9 +43,9 @@ fn default_propagation() -> u64 {
 }
 
 /// The TXT record of a challenge.
-pub(super) struct Record {
+pub(crate) struct Record {
     zone: Arc<Zone>,
-    pub(super) host: String,
+    pub(crate) host: String,
     value: String,
 }
 
@@ -105,21 +105,21 @@ impl Zone {
 }
 
 impl Record {
-    pub(super) fn new(zone: &Arc<Zone>, host: String, value: String) -> Self {
+    pub(crate) fn new(zone: &Arc<Zone>, host: String, value: String) -> Self {
         Self { zone: Arc::clone(zone), host, value }
     }
 
-    pub(super) fn propagation_delay(&self) -> Duration {
+    pub(crate) fn propagation_delay(&self) -> Duration {
         Duration::from_secs(self.zone.propagation_seconds)
     }
 
     /// Succeeds also if the record exists.
-    pub(super) async fn add(&self, clock: &Clock) -> Result<(), String> {
+    pub(crate) async fn add(&self, clock: &Clock) -> Result<(), String> {
         self.change(true, clock).await.map_err(|why| format!("cannot create the TXT record {}: {why}", self.name()))
     }
 
     /// A record that stays does no harm.
-    pub(super) async fn remove(&self, clock: &Clock) {
+    pub(crate) async fn remove(&self, clock: &Clock) {
         if let Err(error) = self.change(false, clock).await {
             tracing::warn!(error, "cannot remove the TXT record {}", self.name());
         }
