@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 use crate::ColumnHead;
 use crate::kind::Kind;
-use crate::meta::label_problems;
 use crate::net;
 use crate::services::{is_api_server_service, validate_endpoint_ip};
 use crate::table::{NAME, age, column, join_truncated, or_none};
+use crate::text::label_problems;
 
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_ADDRESSES: usize = 100;

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use crate::ColumnHead;
 use crate::kind::Kind;
-use crate::meta::label_problems;
 use crate::net;
 use crate::services::{is_api_server_service, validate_endpoint_ip};
 use crate::table::{NAME, age, column, join_truncated};
+use crate::text::label_problems;
 
 pub(crate) struct EndpointsKind;
 

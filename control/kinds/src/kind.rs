@@ -110,7 +110,7 @@ pub(crate) trait Kind: Send + Sync + 'static {
     }
     /// See [`AnyKind::unknown_field`].
     fn unknown_field(name: &str) -> String {
-        crate::unknown_field(name, Self::FIELDS)
+        crate::any_kind::unknown_field(name, Self::FIELDS)
     }
     /// See [`AnyKind::claims`].
     fn claims(_object: &Value) -> Vec<String> {

@@ -7,7 +7,7 @@ use corten_api::label;
 use corten_api::meta::ObjectMeta;
 use corten_api::names::Scope;
 
-use crate::text::invalid_value;
+use crate::text::{invalid_value, is_label, label_problems, too_long};
 
 /// Validation rule for object names.
 #[derive(Clone, Copy, Debug)]
@@ -23,17 +23,7 @@ pub(crate) enum NameRule {
 /// Maximum total size of all annotations, in bytes.
 const MAX_ANNOTATION_BYTES: usize = 256 << 10;
 
-const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 const RFC_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
-
-/// Returns the validation errors of an RFC 1123 label.
-pub(crate) fn label_problems(name: &str) -> Vec<String> {
-    let mut problems = too_long(name, 63);
-    if !is_label(name) {
-        problems.push(LABEL.to_owned());
-    }
-    problems
-}
 
 /// Returns the validation errors of an RFC 1035 label.
 pub(crate) fn rfc_1035_problems(name: &str) -> Vec<String> {
@@ -50,15 +40,6 @@ pub(crate) fn segment_problems(name: &str) -> Vec<String> {
         return vec![format!("may not be '{name}'")];
     }
     ["/", "%"].iter().filter(|bad| name.contains(**bad)).map(|bad| format!("may not contain '{bad}'")).collect()
-}
-
-fn too_long(name: &str, max: usize) -> Vec<String> {
-    if name.len() > max { vec![format!("must be no more than {max} bytes")] } else { Vec::new() }
-}
-
-fn is_label(name: &str) -> bool {
-    let inner = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
-    !name.is_empty() && name.chars().all(inner) && !name.starts_with('-') && !name.ends_with('-')
 }
 
 fn name_problems(name: &str, rule: NameRule) -> Vec<String> {

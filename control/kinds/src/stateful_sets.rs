@@ -14,9 +14,10 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kind::Kind;
-use crate::meta::{NameRule, label_problems};
+use crate::meta::NameRule;
 use crate::pods::template;
 use crate::table::{NAME, age, column, containers, wide};
+use crate::text::label_problems;
 use crate::{ColumnHead, Subresource, WriteContext, counts};
 
 const ROLLING: &str = "RollingUpdate";

@@ -6,8 +6,6 @@ use corten_api::field::{FieldErrors, Problem};
 use corten_api::label;
 use serde::Serialize;
 
-use crate::meta::label_problems;
-
 /// Maximum length of a CSI or DRA driver name.
 const MAX_DRIVER_NAME_LENGTH: usize = 63;
 /// Error message for a change to an immutable field.
@@ -90,4 +88,24 @@ pub(crate) fn unchanged<T: Serialize + PartialEq>(new: &T, old: &T, path: &str, 
     if new != old {
         invalid_value(new, IMMUTABLE, path, errs);
     }
+}
+
+const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
+
+/// Returns the validation errors of an RFC 1123 label.
+pub(crate) fn label_problems(name: &str) -> Vec<String> {
+    let mut problems = too_long(name, 63);
+    if !is_label(name) {
+        problems.push(LABEL.to_owned());
+    }
+    problems
+}
+
+pub(crate) fn too_long(name: &str, max: usize) -> Vec<String> {
+    if name.len() > max { vec![format!("must be no more than {max} bytes")] } else { Vec::new() }
+}
+
+pub(crate) fn is_label(name: &str) -> bool {
+    let inner = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
+    !name.is_empty() && name.chars().all(inner) && !name.starts_with('-') && !name.ends_with('-')
 }

@@ -14,9 +14,10 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kind::Kind;
-use crate::meta::{label_problems, reset_for_status};
+use crate::meta::reset_for_status;
 use crate::selectors::invalid_json;
 use crate::table::{NAME, age, column};
+use crate::text::label_problems;
 use crate::{ColumnHead, Subresource, WriteContext};
 
 const MAX_PRECEDENCE: i32 = 10_000;

@@ -6,7 +6,7 @@ use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQu
 use corten_api::quantity::Quantity;
 
 use super::validate::{validate_reference, validate_segment};
-use crate::meta::label_problems;
+use crate::text::label_problems;
 
 const TYPES: [&str; 5] = ["ContainerResource", "External", "Object", "Pods", "Resource"];
 const BOTH: &str = "may not set both a target raw value and a target utilization";

@@ -8,8 +8,8 @@ use corten_api::label;
 use corten_api::selector::Labels;
 
 use super::{CONTROLLER_UID, INDEXED, JOB_NAME, LEGACY_CONTROLLER_UID, LEGACY_JOB_NAME, is_indexed, policies};
-use crate::meta::label_problems;
 use crate::pods::template;
+use crate::text::label_problems;
 use crate::{counts, selectors};
 
 const MAX_MANAGED_BY_LENGTH: usize = 63;

@@ -93,7 +93,7 @@ fn validate_parameters(parameters: &IngressClassParametersReference, errs: &mut 
     }
     let namespace = parameters.namespace.as_deref();
     if let Some(namespace) = namespace {
-        let problems = crate::meta::label_problems(namespace);
+        let problems = crate::text::label_problems(namespace);
         problems.into_iter().for_each(|why| errs.invalid(format!("{PATH}.namespace"), namespace, why));
     }
     match parameters.scope.as_deref() {

@@ -15,9 +15,9 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kind::Kind;
-use crate::meta::label_problems;
 use crate::selectors::invalid_json;
 use crate::table::{NAME, age, column, join_truncated};
+use crate::text::label_problems;
 use crate::{ColumnHead, Subresource, WriteContext, net};
 
 /// Legacy annotation that predates `ingressClassName`.

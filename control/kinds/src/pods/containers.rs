@@ -8,8 +8,8 @@ use corten_api::api::core::v1::{Container, ContainerPort, PodSpec, Volume, Volum
 use corten_api::field::{FieldErrors, Problem};
 
 use super::{defaults, env, paths, probes, resources, security};
-use crate::meta::label_problems;
 use crate::net;
+use crate::text::label_problems;
 
 const EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 const NO_SIDECAR: &str = "may not be set for init containers without restartPolicy=Always";

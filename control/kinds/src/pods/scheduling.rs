@@ -8,8 +8,8 @@ use corten_api::api::core::v1::{
 use corten_api::field::FieldErrors;
 use corten_api::label;
 
-use crate::meta::label_problems;
 use crate::selectors;
+use crate::text::label_problems;
 
 const POSITIVE: &str = "must be greater than zero";
 const NO_SELECTOR: &str = "must not be specified when labelSelector is not set";

@@ -90,7 +90,7 @@ pub(crate) fn validate_map_match(
 
 /// Returns a warning if a new workload's name, the prefix of its pod names, is not a DNS label.
 pub(crate) fn name_warnings(metadata: &ObjectMeta) -> Vec<String> {
-    let problems = meta::label_problems(metadata.name.as_deref().unwrap_or_default());
+    let problems = crate::text::label_problems(metadata.name.as_deref().unwrap_or_default());
     if problems.is_empty() {
         return problems;
     }

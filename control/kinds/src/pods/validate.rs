@@ -9,9 +9,9 @@ use corten_api::field::FieldErrors;
 use corten_api::label;
 
 use super::{containers, resources, scheduling, security, volumes};
-use crate::meta::label_problems;
 use crate::net;
 use crate::selectors::invalid_json;
+use crate::text::label_problems;
 
 /// Validates the spec of a pod or pod template.
 pub(crate) fn pod_spec(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {

@@ -12,7 +12,7 @@ use corten_api::quantity::Quantity;
 use serde_json::Value;
 
 use super::paths;
-use crate::meta::label_problems;
+use crate::text::label_problems;
 use crate::{net, selectors};
 
 const INVALID_MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";

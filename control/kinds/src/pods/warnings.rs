@@ -14,7 +14,7 @@ use corten_api::well_known::REPLACE_AFTER_ANNOTATION;
 
 use super::{app_armor, overlaps};
 use crate::common_warnings;
-use crate::meta::label_problems;
+use crate::text::label_problems;
 
 /// Maximum number of ports per pod to compare pairwise.
 const MAX_COMPARED_PORTS: usize = 256;

@@ -14,9 +14,9 @@ use serde_json::json;
 use super::NODE_PORTS;
 use super::families::family_of;
 use crate::common_warnings::non_canonical_ip;
-use crate::meta::label_problems;
 use crate::net;
 use crate::selectors::invalid_json;
+use crate::text::label_problems;
 
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 const MAX_AFFINITY_SECONDS: i32 = 86_400;

@@ -6,6 +6,7 @@ mod scale;
 mod source;
 mod strategy;
 
+use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use corten_api::names::{Names, Scope, compare_versions};
@@ -32,6 +33,14 @@ pub struct CustomKind {
     subresources: Vec<Subresource>,
     deprecation: Option<String>,
     column_paths: OnceLock<Vec<Option<JsonPath>>>,
+}
+
+impl dyn AnyKind {
+    /// Returns the kind as a version of a custom resource, unless it is built in.
+    #[must_use]
+    pub fn custom(&self) -> Option<&CustomKind> {
+        (self as &dyn Any).downcast_ref()
+    }
 }
 
 impl CustomKind {
@@ -141,10 +150,6 @@ impl AnyKind for CustomKind {
 
     fn openapi_schema(&self) -> Option<Value> {
         self.definition.schemas().into_iter().nth(self.index)
-    }
-
-    fn custom(&self) -> Option<&CustomKind> {
-        Some(self)
     }
 
     fn updates_unconditionally(&self) -> bool {

@@ -30,7 +30,7 @@ impl Format {
             "isbn10" => is_isbn10,
             "isbn13" => is_isbn13,
             "k8slongname" => |text| corten_api::label::subdomain_problems(text).is_empty(),
-            "k8sshortname" => |text| crate::meta::label_problems(text).is_empty(),
+            "k8sshortname" => |text| crate::text::label_problems(text).is_empty(),
             "mac" => is_mac,
             "password" => |_| true,
             "rgbcolor" => is_rgb_color,
