@@ -11,8 +11,8 @@ use corten_api::field::FieldErrors;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::config::{AddedAffinity, Profile, Scoring};
 use crate::plugins::PLUGINS;
+use crate::profile::{AddedAffinity, Profile, Scoring};
 
 const TYPE: [(&str, &str); 2] =
     [("apiVersion", "kubescheduler.config.k8s.io/v1"), ("kind", "KubeSchedulerConfiguration")];

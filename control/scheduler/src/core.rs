@@ -7,12 +7,12 @@ use corten_base::Timestamp;
 use corten_client::Key;
 
 use crate::cache::{Cache, DroppedNomination};
-use crate::config::{DEFAULT_SCHEDULER, Profile};
 use crate::decisions::{Decisions, NodeResults, Record};
 use crate::framework::ClusterEvent;
 use crate::model::{NodeAttributes, PodInfo, SchedulingSpec, SpecInterner};
 use crate::plugins::{ClaimPlan, claim_names, plan_claims};
 use crate::preempt::{PreemptionError, select_candidate};
+use crate::profile::{DEFAULT_SCHEDULER, Profile};
 use crate::queue::{Entry, Queue};
 use crate::schedule::{FitError, ScheduleResult, cycle, schedule};
 

@@ -1,13 +1,12 @@
-//! The scheduling framework: plugin interface, cycle state and cluster events.
+//! What plugins receive and return: the inputs of a cycle, rejections and cluster events.
 
 use std::borrow::Cow;
 
 use corten_client::Key;
 
 use crate::cache::Cache;
-use crate::config::Profile;
-use crate::model::{NodeAttributes, NodeInfo, PodInfo, SchedulingSpec};
-use crate::plugins::{FitState, ImageState, PodAffinityState, SpreadState, VolumeState};
+use crate::model::{NodeAttributes, PodInfo, SchedulingSpec};
+use crate::profile::Profile;
 
 /// Maximum normalized score of a plugin.
 pub(crate) const MAX_NODE_SCORE: i64 = 100;
@@ -19,16 +18,6 @@ pub(crate) struct Cycle<'a> {
     pub(crate) profile: &'a Profile,
     pub(crate) pod: &'a PodInfo,
     pub(crate) spec: &'a SchedulingSpec,
-}
-
-/// Plugin state computed in PreFilter and PreScore for use in Filter and Score.
-#[derive(Clone, Default)]
-pub(crate) struct CycleState {
-    pub(crate) spread: SpreadState,
-    pub(crate) pod_affinity: PodAffinityState,
-    pub(crate) volumes: VolumeState,
-    pub(crate) images: ImageState,
-    pub(crate) fit: FitState,
 }
 
 /// The result of a plugin's PreFilter.
@@ -100,57 +89,6 @@ impl Rejection {
             Messages::One(_) => None,
             Messages::More(more) => more.1.as_deref(),
         }
-    }
-}
-
-/// A plugin: it filters nodes, or scores them, or both. All methods are pure.
-pub(crate) trait Plugin: Sync {
-    /// Returns the name used in configuration and reasons.
-    fn name(&self) -> &'static str;
-
-    /// PreFilter: computes per-pod state before any node is filtered.
-    fn pre_filter(&self, _cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
-        PreFilterResult::Skip
-    }
-
-    /// Filter: checks whether the pod fits the node.
-    fn filter(&self, _cycle: &Cycle<'_>, _state: &CycleState, _node: &NodeInfo) -> Result<(), Rejection> {
-        Ok(())
-    }
-
-    /// Updates the state as if `pod` were added to or removed from the node (upstream's `AddPod` and `RemovePod`). Used
-    /// for preemption and nominated pods.
-    fn add_or_remove_pod(
-        &self,
-        _cycle: &Cycle<'_>,
-        _state: &mut CycleState,
-        _pod: &PodInfo,
-        _node: &NodeInfo,
-        _added: bool,
-    ) {
-    }
-
-    /// PreScore: computes state from the feasible nodes. Returns false to skip this plugin's Score.
-    fn pre_score(&self, _cycle: &Cycle<'_>, _state: &mut CycleState, _nodes: &[u32]) -> bool {
-        false
-    }
-
-    /// Score: rates the node, on any scale.
-    fn score(&self, _cycle: &Cycle<'_>, _state: &CycleState, _node: &NodeInfo) -> i64 {
-        0
-    }
-
-    /// NormalizeScore: maps the scores of `nodes` to the range from 0 to [`MAX_NODE_SCORE`].
-    fn normalize(&self, _state: &CycleState, _nodes: &[u32], _scores: &mut [i64]) {}
-
-    /// Whether events of this type can affect the plugin. A cheap check that does not depend on the pod.
-    fn is_relevant(&self, _change: &ClusterEvent<'_>) -> bool {
-        false
-    }
-
-    /// Queueing hint: whether a relevant event may make a pod that this plugin rejected schedulable.
-    fn should_requeue(&self, _pod: &PodInfo, _change: &ClusterEvent<'_>, _cache: &Cache) -> bool {
-        false
     }
 }
 

@@ -22,11 +22,11 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `config`, `config_file` | profiles and their configuration file |
+//! | `config`, `profile`, `config_file` | profiles and their configuration file |
 //! | `model` | compact pod and node representations |
 //! | `cache` | the scheduler cache |
-//! | `framework` | the plugin interface |
-//! | `plugins` | one file each; `PLUGINS` is the only registry |
+//! | `framework` | what plugins receive and return |
+//! | `plugins` | their interface, and one file each; `PLUGINS` is the only registry |
 //! | `schedule` | the scheduling cycle: filter and score |
 //! | `preempt` | selection of preemption candidates and victims |
 //! | `queue` | the scheduling queue |
@@ -48,14 +48,16 @@ mod metrics;
 mod model;
 mod plugins;
 mod preempt;
+mod profile;
 mod queue;
 mod schedule;
 mod shell;
 #[cfg(test)]
 mod tests;
 
-pub use config::{AddedAffinity, Config, DEFAULT_SCHEDULER, Profile, Scoring};
+pub use config::Config;
 pub use config_file::profiles;
 pub use decisions::{Decision, Decisions, NodeResult};
 pub use metrics::Metrics;
+pub use profile::{AddedAffinity, DEFAULT_SCHEDULER, Profile, Scoring};
 pub use shell::run;

@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::cache::Cache;
-use crate::framework::{Cycle, CycleState, PreFilterResult, Rejection};
+use crate::framework::{Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
-use crate::plugins::PLUGINS;
+use crate::plugins::{CycleState, PLUGINS, weights};
 
 /// Minimum number of feasible nodes to find. In smaller clusters, all nodes are evaluated.
 const MIN_FEASIBLE_NODES: usize = 100;
@@ -273,7 +273,7 @@ fn score(cycle: &Cycle<'_>, state: &mut CycleState, nodes: Vec<u32>) -> Scores {
     if scores.nodes.len() == 1 {
         return scores;
     }
-    for (number, ((plugin, _), weight)) in PLUGINS.iter().zip(cycle.profile.weights()).enumerate() {
+    for (number, ((plugin, _), weight)) in PLUGINS.iter().zip(weights(cycle.profile)).enumerate() {
         if weight == 0 || !plugin.pre_score(cycle, state, &scores.nodes) {
             continue;
         }
@@ -290,6 +290,6 @@ fn score(cycle: &Cycle<'_>, state: &mut CycleState, nodes: Vec<u32>) -> Scores {
 }
 
 /// Creates the scheduling cycle of a pod; `None` if it already has a node.
-pub(crate) fn cycle<'a>(cache: &'a Cache, profile: &'a crate::config::Profile, pod: &'a PodInfo) -> Option<Cycle<'a>> {
+pub(crate) fn cycle<'a>(cache: &'a Cache, profile: &'a crate::profile::Profile, pod: &'a PodInfo) -> Option<Cycle<'a>> {
     Some(Cycle { cache, profile, pod, spec: pod.spec.as_deref()? })
 }

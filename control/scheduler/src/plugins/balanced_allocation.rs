@@ -1,6 +1,7 @@
 //! NodeResourcesBalancedAllocation: favours nodes whose CPU and memory utilization would be similar.
 
-use crate::framework::{Cycle, CycleState, MAX_NODE_SCORE, Plugin};
+use super::{CycleState, Plugin};
+use crate::framework::{Cycle, MAX_NODE_SCORE};
 use crate::model::NodeInfo;
 
 pub(crate) struct NodeResourcesBalancedAllocation;

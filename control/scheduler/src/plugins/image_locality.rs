@@ -1,6 +1,7 @@
 //! ImageLocality: favours nodes that already have the pod's images.
 
-use crate::framework::{Cycle, CycleState, MAX_NODE_SCORE, Plugin};
+use super::{CycleState, Plugin};
+use crate::framework::{Cycle, MAX_NODE_SCORE};
 use crate::model::NodeInfo;
 
 const MEGABYTE: i64 = 1024 * 1024;

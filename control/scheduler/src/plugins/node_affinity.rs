@@ -2,8 +2,9 @@
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/>
 
+use super::{CycleState, Plugin};
 use crate::cache::Cache;
-use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection, normalize_by_max};
+use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection, normalize_by_max};
 use crate::model::{NodeInfo, PodInfo};
 
 pub(crate) struct NodeAffinity;

@@ -1,7 +1,8 @@
 //! NodePorts: rejects nodes on which a requested host port is in use.
 
+use super::{CycleState, Plugin};
 use crate::cache::Cache;
-use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection};
 use crate::model::{HostPort, NodeInfo, PodInfo};
 
 pub(crate) struct NodePorts;

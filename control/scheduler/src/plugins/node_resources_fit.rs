@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
+use super::{CycleState, Plugin};
 use crate::cache::Cache;
-use crate::config::Scoring;
-use crate::framework::{ClusterEvent, Cycle, CycleState, MAX_NODE_SCORE, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, MAX_NODE_SCORE, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo, Resource, Resources};
+use crate::profile::Scoring;
 
 pub(crate) struct NodeResourcesFit;
 

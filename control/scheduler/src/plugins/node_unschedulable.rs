@@ -3,8 +3,9 @@
 use corten_api::api::core::v1::Taint;
 use corten_api::well_known::UNSCHEDULABLE_TAINT;
 
+use super::{CycleState, Plugin};
 use crate::cache::Cache;
-use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeAttributes, NodeInfo, PodInfo};
 
 pub(crate) struct NodeUnschedulable;

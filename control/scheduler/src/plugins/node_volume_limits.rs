@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::{CycleState, Plugin};
 use crate::cache::Cache;
-use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
 
 pub(crate) struct NodeVolumeLimits;

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use super::{CycleState, Plugin};
 use crate::cache::{Cache, NO_DOMAIN, Tally, TallyQuery, Topology};
-use crate::framework::{ClusterEvent, Cycle, CycleState, MAX_NODE_SCORE, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, MAX_NODE_SCORE, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodGroup, PodInfo, Term};
 
 pub(crate) struct InterPodAffinity;

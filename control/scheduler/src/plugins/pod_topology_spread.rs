@@ -4,8 +4,9 @@
 
 use std::borrow::Cow;
 
+use super::{CycleState, Plugin};
 use crate::cache::{Cache, Tally, TallyQuery};
-use crate::framework::{ClusterEvent, Cycle, CycleState, MAX_NODE_SCORE, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, MAX_NODE_SCORE, PreFilterResult, Rejection};
 use crate::model::{
     NodeInfo, PodGroup, PodInfo, RequiredNodeAffinity, Selector, SpreadConstraint, Unsatisfiable, hashed,
 };

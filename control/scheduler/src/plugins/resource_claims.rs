@@ -1,7 +1,8 @@
 //! DynamicResources: device allocation is not implemented, so a pod with resource claims stays pending instead of
 //! running without its devices.
 
-use crate::framework::{Cycle, CycleState, Plugin, PreFilterResult, Rejection};
+use super::{CycleState, Plugin};
+use crate::framework::{Cycle, PreFilterResult, Rejection};
 
 pub(crate) struct DynamicResources;
 

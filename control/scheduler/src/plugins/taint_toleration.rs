@@ -2,8 +2,9 @@
 //!
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/taint-and-toleration/>
 
+use super::{CycleState, Plugin};
 use crate::cache::Cache;
-use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection, normalize_by_max};
+use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection, normalize_by_max};
 use crate::model::{NodeInfo, PREFER_NO_SCHEDULE, PodInfo};
 
 pub(crate) struct TaintToleration;

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use corten_api::local_volume::{self, Support};
 use corten_client::Key;
 
+use super::{CycleState, Plugin};
 use crate::cache::{Cache, ClaimInfo, VolumeInfo};
-use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
 
 const NO_CAPACITY: &str = "node(s) did not have enough free storage";

@@ -1,7 +1,8 @@
 //! VolumeRestrictions: a `ReadWriteOncePod` claim may be used by only one pod.
 
+use super::{CycleState, Plugin};
 use crate::cache::Cache;
-use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
 use corten_client::Key;
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use super::{CycleState, Plugin};
 use crate::cache::{Cache, VolumeInfo};
-use crate::framework::{ClusterEvent, Cycle, CycleState, Plugin, PreFilterResult, Rejection};
+use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo, hashed};
 
 pub(crate) struct VolumeZone;

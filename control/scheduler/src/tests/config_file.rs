@@ -57,7 +57,7 @@ fn file_overrides_only_the_given_fields() {
 fn plugins_with_disabled_score_still_filter() {
     let text = plugins("score: {disabled: [{name: '*'}], enabled: [{name: ImageLocality, weight: 5}]}");
     let profile = read(&text).expect("a profile").remove(0);
-    assert_eq!(profile.weights().into_iter().filter(|weight| *weight != 0).collect::<Vec<_>>(), [5]);
+    assert_eq!(crate::plugins::weights(&profile).into_iter().filter(|weight| *weight != 0).collect::<Vec<_>>(), [5]);
     assert!(profile.is_enabled("NodeResourcesFit"));
 }
 

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::{World, node_in, pod};
 use crate::Profile;
 use crate::cache::TallyQuery;
-use crate::framework::CycleState;
 use crate::model::{NodeInfo, PodGroup, PodInfo, Resources, Selector, Tolerations, hashed};
+use crate::plugins::CycleState;
 use crate::schedule::{cycle, filter, run_pre_filter, simulate_pod};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
