@@ -9,6 +9,7 @@ mod attach_detach;
 mod bootstrap_tokens;
 mod certificate_requests;
 mod cluster_role_aggregation;
+mod config;
 mod config_rollout;
 mod context;
 mod controller_ref;
@@ -59,61 +60,15 @@ mod volume_expansion;
 mod volume_generations;
 mod volume_snapshots;
 
-use corten_base::{Clock, Random, Tasks};
+use corten_base::Tasks;
 use corten_client::{Client, Informers};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ipnet::IpNet;
 use tokio_util::sync::CancellationToken;
 
-pub use certificate_requests::{CertificateOrder, Signer};
+pub use config::{CertificateOrder, ClusterCidr, Config, Signer, SilentNodes};
 use context::Context;
 pub use load_balancers::parse_address_range;
-
-/// The range from which nodes get their pod CIDR of one family.
-#[derive(Clone, Copy, Debug)]
-pub struct ClusterCidr {
-    /// The range.
-    pub cidr: IpNet,
-    /// Prefix length of each new pod CIDR.
-    pub node_mask_size: u8,
-}
-
-/// Controller configuration.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Wall clock.
-    pub clock: Clock,
-    /// Randomness for generated names.
-    pub random: Random,
-    /// The cluster CA certificate, published in every namespace.
-    pub root_ca_pem: String,
-    /// Signs certificates with the cluster CA.
-    pub signer: Signer,
-    /// Addresses in the API server's certificate. No other node gets a certificate for them.
-    pub apiserver_addresses: Vec<std::net::IpAddr>,
-    /// Pod CIDRs of the cluster, one for each family, IPv4 first.
-    pub cluster_cidrs: Vec<ClusterCidr>,
-    /// Addresses for LoadBalancer Services. If empty, they are published at the nodes' addresses.
-    pub load_balancer_pool: Vec<std::ops::RangeInclusive<std::net::Ipv4Addr>>,
-    /// The address from that pool at which the API is served.
-    pub api_address: Option<std::net::Ipv4Addr>,
-    /// CIDRs of cluster IPs, one for each family.
-    pub service_cidrs: Vec<IpNet>,
-    /// UDP port of the overlay, which no Service gets on a node's address.
-    pub overlay_port: u16,
-    /// TCP port of the store's replication, which no Service gets on a node's address.
-    pub peer_port: u16,
-    /// The nodes that do not respond to this server's probes.
-    pub silent_nodes: tokio::sync::watch::Receiver<SilentNodes>,
-    /// Time after which the stateless pods of a node that is down are replaced, unless they have their own.
-    pub replace_pods_after: Option<std::time::Duration>,
-    /// Names of disabled controllers, such as `service`, the load balancer controller.
-    pub disabled: Vec<String>,
-}
-
-/// Since when nodes have not responded, by name.
-pub type SilentNodes = std::collections::BTreeMap<String, tokio::time::Instant>;
 
 /// Validates a controller name.
 ///

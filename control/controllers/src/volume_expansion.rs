@@ -107,6 +107,7 @@ async fn sync(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use corten_api::volume_class::csi_source;
 
     fn from_json<K: corten_api::k8s_openapi::serde::de::DeserializeOwned>(value: Value) -> K {
         serde_json::from_value(value).expect("an object")
@@ -126,8 +127,7 @@ mod tests {
     #[test]
     fn an_image_has_its_new_capacity_only_once_its_node_has_expanded_it() {
         let image = |annotations: Value| {
-            let spec =
-                json!({"capacity": {"storage": "1Gi"}, "csi": local_volume::csi_source("v", &[].into()).unwrap()});
+            let spec = json!({"capacity": {"storage": "1Gi"}, "csi": csi_source("v", &[].into()).unwrap()});
             from_json(json!({"metadata": {"annotations": annotations}, "spec": spec}))
         };
         let claim = claim("Bound", "2Gi", "1Gi");

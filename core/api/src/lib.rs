@@ -30,6 +30,7 @@ pub mod schema;
 pub mod selector;
 pub mod status;
 pub mod sysctl;
+pub mod volume_class;
 pub mod well_known;
 
 pub use corten_typed::Typed;

@@ -6,13 +6,11 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::api::core::v1::{Node, PersistentVolume};
 use crate::cron::Schedule;
 use crate::meta::ObjectMeta;
 use crate::quantity::Quantity;
-use crate::replication::{self, REBUILD_PARAMETER, REPLICAS_PARAMETER};
 use crate::well_known::LOCAL_PATH_STATE_ANNOTATION;
 
 /// The name of the provisioner, and of the CSI driver in its volumes and snapshots.
@@ -172,22 +170,6 @@ pub fn attribute<'a>(volume: &'a PersistentVolume, name: &str) -> Option<&'a str
     volume.spec.as_ref()?.csi.as_ref()?.volume_attributes.as_ref()?.get(name).map(String::as_str)
 }
 
-/// Returns the `spec.csi` of a new volume of a class with these parameters.
-pub fn csi_source(name: &str, parameters: &BTreeMap<String, String>) -> Result<Value, String> {
-    const KNOWN: [&str; 3] = [RESERVE_PARAMETER, REPLICAS_PARAMETER, REBUILD_PARAMETER];
-    if let Some(unknown) = parameters.keys().find(|key| !KNOWN.contains(&key.as_str())) {
-        return Err(format!("the parameter {unknown:?} is not supported, only {}", KNOWN.join(", ")));
-    }
-    let [reserve, replicas, rebuild] = KNOWN.map(|key| parameters.get(key).map(String::as_str));
-    if !replication::is_requested(replicas)? && rebuild.is_some() {
-        return Err(format!("the parameter {REBUILD_PARAMETER} needs {REPLICAS_PARAMETER}: \"2\""));
-    }
-    replication::rebuild_delay(rebuild)?;
-    let mut attributes = json!(parameters);
-    attributes[RESERVE_PARAMETER] = reserve_percent(reserve)?.to_string().into();
-    Ok(json!({"driver": DRIVER, "volumeHandle": name, "fsType": "btrfs", "volumeAttributes": attributes}))
-}
-
 /// Parses the value of [`RESERVE_PARAMETER`].
 pub fn reserve_percent(value: Option<&str>) -> Result<u64, String> {
     let Some(value) = value else { return Ok(DEFAULT_RESERVE_PERCENT) };
@@ -239,6 +221,8 @@ fn parse<T: DeserializeOwned>(metadata: &ObjectMeta, key: &str) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

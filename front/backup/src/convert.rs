@@ -27,7 +27,7 @@ impl Class {
         let provisioner = text(&class["provisioner"]);
         ensure!([DRIVER, LOCAL_PATH].contains(&provisioner), "the class {wanted} has no built-in provisioner");
         let parameters = serde_json::from_value(class["parameters"].clone()).unwrap_or_default();
-        let csi = (provisioner == DRIVER).then(|| local_volume::csi_source("", &parameters));
+        let csi = (provisioner == DRIVER).then(|| corten_api::volume_class::csi_source("", &parameters));
         Ok(Self { name: wanted.to_owned(), csi: csi.transpose().map_err(anyhow::Error::msg)? })
     }
 

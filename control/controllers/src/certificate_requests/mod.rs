@@ -8,59 +8,23 @@ mod claims;
 mod plan;
 mod request;
 
-use std::fmt::{self, Debug};
-use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::Typed;
 use corten_api::api::authorization::v1::SubjectAccessReview;
 use corten_api::api::certificates::v1::CertificateSigningRequest;
 use corten_api::api::core::v1::Node;
-use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Writes};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Value, json};
 
+use crate::CertificateOrder;
 use crate::context::{Context, Error, ignore_not_found};
 use plan::{Step, plan};
 
 /// Delay before retrying an auto-approval that was not authorized.
 const APPROVAL_RETRY: Duration = Duration::from_secs(60);
-
-/// A signing request for the cluster CA.
-#[derive(Clone, Debug)]
-pub struct CertificateOrder {
-    /// The PEM-encoded CSR.
-    pub request: Vec<u8>,
-    /// Key usages, such as `client auth`.
-    pub usages: Vec<String>,
-    /// Validity period.
-    pub lifetime: Duration,
-    /// Unique serial number.
-    pub serial: [u8; 16],
-    /// Signing time.
-    pub now: Timestamp,
-}
-
-type Sign = dyn Fn(CertificateOrder) -> Result<String, String> + Send + Sync;
-
-/// Signs certificates with the cluster CA on behalf of the controllers.
-#[derive(Clone)]
-pub struct Signer(Arc<Sign>);
-
-impl Signer {
-    /// Creates a signer from a function that returns the PEM certificate or an error message.
-    pub fn new(sign: impl Fn(CertificateOrder) -> Result<String, String> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(sign))
-    }
-}
-
-impl Debug for Signer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Signer")
-    }
-}
 
 pub(crate) async fn run(cx: Context) {
     let requests = cx.informers.get::<CertificateSigningRequest>();

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use corten_api::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
+use corten_api::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, TypedObjectReference};
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
+use corten_api::local_volume::DRIVER;
 use corten_api::meta::ObjectMeta;
 use corten_api::quantity::Quantity;
+use corten_api::well_known::LOCAL_PATH;
 
 /// Marks a claim whose binding is complete.
 pub(crate) const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
@@ -113,4 +115,14 @@ pub(crate) fn claim_capacity(claim: &PersistentVolumeClaim) -> Quantity {
 
 pub(super) fn is_block(mode: Option<&String>) -> bool {
     mode.is_some_and(|mode| mode == "Block")
+}
+
+/// Whether the built-in controller provisions the volumes of a provisioner.
+pub(crate) fn is_built_in(provisioner: &str) -> bool {
+    [LOCAL_PATH, DRIVER].contains(&provisioner)
+}
+
+/// Returns a claim's data source. The API server copies `dataSource` to this field.
+pub(crate) fn data_source(claim: &PersistentVolumeClaim) -> Option<&TypedObjectReference> {
+    claim.spec.as_ref()?.data_source_ref.as_ref()
 }

@@ -15,11 +15,10 @@ use serde_json::{Map, Value, json};
 
 use super::accessors::{
     BETA_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONED_BY, PROVISIONER, annotation, claim_of,
-    class_of_claim, default_class, is_block, is_bound_to, is_class_unset, phase_of_claim, phase_of_volume, uid_of,
-    volume_of, waits_for_consumer,
+    class_of_claim, default_class, is_block, is_bound_to, is_built_in, is_class_unset, phase_of_claim, phase_of_volume,
+    uid_of, volume_of, waits_for_consumer,
 };
 use super::matching::{SelectedNode, binding_mismatch, find_best_match};
-use crate::provisioner::is_built_in;
 
 /// Provisioner of classes whose volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";

@@ -16,7 +16,7 @@ use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, P
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::local_volume::{DRIVER, SOURCE_ATTRIBUTE, SUPPORT_ANNOTATION, attribute};
 use corten_api::replication::{self, Replication};
-use corten_api::well_known::{LOCAL_PATH, SELECTED_NODE_ANNOTATION};
+use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use corten_client::{Api, Informer, Key, Next, Writes, error_message, reference};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
@@ -24,21 +24,16 @@ use serde_json::json;
 
 use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 use crate::persistent_volumes::accessors::{
-    PROVISIONED_BY, PROVISIONER, annotation, claim_of, class_of_claim, volume_of, waits_for_consumer,
+    PROVISIONED_BY, PROVISIONER, annotation, claim_of, class_of_claim, data_source, is_built_in, volume_of,
+    waits_for_consumer,
 };
 use crate::pods::PODS_BY_CLAIM;
 use plan::{FINALIZER, NODE_LABEL, VolumeAction, provision, root_dir, volume_action};
-pub(crate) use source::data_source;
 
 /// How often a claim looks at a data source that it cannot use yet.
 const SOURCE_INTERVAL: Duration = Duration::from_secs(3);
 /// How often a replicated claim looks whether the cluster has the nodes for it.
 const REPLICATION_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Whether this controller provisions the volumes of a provisioner.
-pub(crate) fn is_built_in(provisioner: &str) -> bool {
-    [LOCAL_PATH, DRIVER].contains(&provisioner)
-}
 
 pub(crate) async fn run(cx: Context) {
     let (claims, volumes) = (cx.informers.get::<PersistentVolumeClaim>(), cx.informers.get::<PersistentVolume>());

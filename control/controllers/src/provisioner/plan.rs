@@ -7,6 +7,7 @@ use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, P
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::local_volume::{self, DRIVER, Report, SOURCE_ATTRIBUTE, Support};
 use corten_api::replication::{self, MIN_SERVERS};
+use corten_api::volume_class::csi_source;
 use corten_api::well_known::{self, HOSTNAME_LABEL};
 use corten_base::Timestamp;
 use kube::ResourceExt;
@@ -111,7 +112,7 @@ fn image(name: &str, class: &StorageClass, node: &Node, source: Option<&str>) ->
     if class.mount_options.as_ref().is_some_and(|options| !options.is_empty()) {
         return Err("mountOptions are not supported".to_owned());
     }
-    let mut csi = local_volume::csi_source(name, &class.parameters.clone().unwrap_or_default())?;
+    let mut csi = csi_source(name, &class.parameters.clone().unwrap_or_default())?;
     if let Some(source) = source {
         csi["volumeAttributes"][SOURCE_ATTRIBUTE] = json!(source);
     }
@@ -291,7 +292,7 @@ mod tests {
             annotations[local_volume::REPORT_ANNOTATION] = json!(report.unwrap_or_default().to_string());
             let volume = from_json(json!({
                 "metadata": {"annotations": annotations, "creationTimestamp": Timestamp::UNIX_EPOCH},
-                "spec": {"persistentVolumeReclaimPolicy": "Delete", "csi": local_volume::csi_source("v", &[].into()).unwrap()},
+                "spec": {"persistentVolumeReclaimPolicy": "Delete", "csi": csi_source("v", &[].into()).unwrap()},
                 "status": {"phase": phase},
             }));
             volume_action(&volume, true, Timestamp::UNIX_EPOCH + Duration::from_secs(4))

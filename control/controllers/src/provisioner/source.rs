@@ -2,7 +2,7 @@
 //!
 //! Invariant: a source counts only if its volume or content refers back to it, so no namespace reads another's data.
 
-use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TypedObjectReference};
+use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::json::{is_terminating, number, text};
 use corten_api::local_volume::{self, CLASS, DRIVER};
 use corten_api::quantity::Quantity;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::Caches;
 use crate::context::{Context, Error};
-use crate::persistent_volumes::accessors::{claim_of, requested, volume_of};
+use crate::persistent_volumes::accessors::{claim_of, data_source, requested, volume_of};
 use crate::volume_snapshots::{GROUP, Kind, is_content_of};
 
 /// Where the data of a new image is.
@@ -20,11 +20,6 @@ pub(super) struct Source {
     /// `VOLUME` or `VOLUME/SNAPSHOT`.
     pub(super) name: String,
     pub(super) node: String,
-}
-
-/// Returns a claim's data source. The API server copies `dataSource` to this field.
-pub(crate) fn data_source(claim: &PersistentVolumeClaim) -> Option<&TypedObjectReference> {
-    claim.spec.as_ref()?.data_source_ref.as_ref()
 }
 
 /// The inner error says why the source cannot be used, possibly only for now.

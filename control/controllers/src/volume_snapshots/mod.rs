@@ -34,8 +34,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::context::{Context, Error, ignore_already_exists, pace};
-use crate::persistent_volumes::accessors::volume_of;
-use crate::provisioner::data_source;
+use crate::persistent_volumes::accessors::{data_source, volume_of};
 use api::Write;
 pub(crate) use api::{GROUP, Kind, is_content_of};
 use view::{Objects, View};

@@ -14,8 +14,7 @@ use super::api::{Change, GROUP, Kind, Write, has_finalizer, is_content_of};
 use super::contents;
 use super::definitions::DEFAULT_CLASS_ANNOTATION;
 use super::view::View;
-use crate::persistent_volumes::accessors::volume_of;
-use crate::provisioner::data_source;
+use crate::persistent_volumes::accessors::{data_source, volume_of};
 
 /// Holds a snapshot of this driver until its content is deleted.
 const FINALIZER: &str = "corten.dev/local-volume";

@@ -258,6 +258,7 @@ fn dir_to_delete(volume: &PersistentVolume, dir: &Path) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use corten_api::volume_class::csi_source;
 
     #[test]
     fn only_provisioned_dirs_with_delete_policy_are_removed() {
@@ -281,7 +282,7 @@ mod tests {
     #[test]
     fn only_a_created_image_with_delete_policy_is_removed() {
         let is_deleted = |(state, policy): (&str, &str)| {
-            let spec = json!({"csi": local_volume::csi_source("pv", &[].into()).unwrap(), "persistentVolumeReclaimPolicy": policy});
+            let spec = json!({"csi": csi_source("pv", &[].into()).unwrap(), "persistentVolumeReclaimPolicy": policy});
             let volume = json!({"metadata": {"annotations": {LOCAL_PATH_STATE_ANNOTATION: state}}, "spec": spec});
             is_image_deleted(&serde_json::from_value(volume).expect("a volume"))
         };
