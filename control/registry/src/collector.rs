@@ -12,7 +12,6 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Workloads;
-use crate::cluster::Ledger;
 use crate::error::Result;
 use crate::graph::{Digests, Graph, without_parts};
 use crate::manifest::Manifest;
@@ -23,10 +22,13 @@ use crate::storage::Storage;
 /// Delay of a collection, so that one serves all candidates that are due at about the same time.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 
+/// Tells the cluster that these manifests are about to be removed. Blocks.
+type RecordRemoval = Box<dyn Fn(&Repository, &Digests) -> Result<()> + Send + Sync>;
+
 /// The candidates of all repositories. Those of a repository are changed only under its lock.
 pub(crate) struct Collector {
     pub(crate) workloads: Arc<dyn Workloads>,
-    ledger: Option<Arc<Ledger>>,
+    record_removal: RecordRemoval,
     repositories: Mutex<HashMap<Name, Candidates>>,
     changed: Notify,
 }
@@ -55,8 +57,8 @@ impl Candidates {
 }
 
 impl Collector {
-    pub(crate) fn new(workloads: Arc<dyn Workloads>, ledger: Option<Arc<Ledger>>) -> Arc<Self> {
-        Arc::new(Self { workloads, ledger, repositories: Mutex::default(), changed: Notify::new() })
+    pub(crate) fn new(workloads: Arc<dyn Workloads>, record_removal: RecordRemoval) -> Arc<Self> {
+        Arc::new(Self { workloads, record_removal, repositories: Mutex::default(), changed: Notify::new() })
     }
 
     /// Keeps a blob for at least `grace`.
@@ -168,7 +170,7 @@ impl Collector {
 
     /// Removes garbage from this server, and its manifests from all others.
     pub(crate) fn remove(&self, repository: &Repository, garbage: &Garbage) -> Result<()> {
-        self.ledger.as_ref().map_or(Ok(()), |ledger| ledger.record_removal(repository, &garbage.manifests))?;
+        (self.record_removal)(repository, &garbage.manifests)?;
         garbage.manifests.iter().try_for_each(|digest| repository.remove_manifest(digest))?;
         repository.unlink(&garbage.blobs)?;
         repository.remove_if_empty()

@@ -1,7 +1,6 @@
 //! Removes manifests that have no tag and that no workload names, on request or after the retention period.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +13,7 @@ use crate::handlers::Handlers;
 use crate::names::{Digest, Name};
 use crate::orphans::Hidden;
 use crate::repository::Repository;
-use crate::{Registry, User, Verb};
+use crate::{User, Verb};
 
 const MAX_RETENTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const MIN_RETENTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,38 +58,39 @@ struct Age {
     untagged: Option<Duration>,
 }
 
-impl Registry {
-    /// Prunes the selected repositories in which the user may delete.
-    pub async fn prune(&self, user: &dyn User, request: &Prune) -> io::Result<Vec<Pruned>> {
-        let push_grace = self.handlers.limits.push_grace;
-        let retention = self.handlers.limits.retention.unwrap_or(DEFAULT_RETENTION);
-        let policy = match request.replaced_in {
-            Some(_) => Policy::retention(retention.max(request.older_than), push_grace),
-            None => {
-                Policy { untagged: request.older_than, never_tagged: request.older_than.max(push_grace), push_grace }
-            }
-        };
-        let mut results = Vec::new();
-        let is_named = |name: &Name| {
-            request.prefix.as_ref().is_none_or(|prefix| format!("{name}/").starts_with(&format!("{prefix}/")))
-                && request.replaced_in.as_ref().is_none_or(|only| only == name.as_str())
-        };
-        for name in self.repositories(user, Verb::Delete).await? {
-            if is_named(&name) {
-                let hidden = self.handlers.hidden(&name, user);
-                results.push(prune(&self.handlers, &name, policy, Some(hidden), request.clone()).await);
-            }
+/// Prunes those of the repositories that a user's request selects.
+pub(crate) async fn prune_selected(
+    handlers: &Handlers,
+    names: Vec<Name>,
+    user: &dyn User,
+    request: &Prune,
+) -> Vec<Pruned> {
+    let push_grace = handlers.limits.push_grace;
+    let retention = handlers.limits.retention.unwrap_or(DEFAULT_RETENTION);
+    let policy = match request.replaced_in {
+        Some(_) => Policy::retention(retention.max(request.older_than), push_grace),
+        None => Policy { untagged: request.older_than, never_tagged: request.older_than.max(push_grace), push_grace },
+    };
+    let mut results = Vec::new();
+    let is_named = |name: &Name| {
+        request.prefix.as_ref().is_none_or(|prefix| format!("{name}/").starts_with(&format!("{prefix}/")))
+            && request.replaced_in.as_ref().is_none_or(|only| only == name.as_str())
+    };
+    for name in names {
+        if is_named(&name) {
+            let hidden = handlers.hidden(&name, user);
+            results.push(prune(handlers, &name, policy, Some(hidden), request.clone()).await);
         }
-        let is_selected = |name: &Name| {
-            is_named(name) && user.sees_orphans(name.as_str()) && user.authorize(Verb::Delete, name.as_str()).is_ok()
-        };
-        if !request.dry_run
-            && let Err(error) = self.handlers.forget_deleted_orphans(&is_selected).await
-        {
-            tracing::warn!(error = error.message, "cannot remove the records of deleted images");
-        }
-        Ok(results)
     }
+    let is_selected = |name: &Name| {
+        is_named(name) && user.sees_orphans(name.as_str()) && user.authorize(Verb::Delete, name.as_str()).is_ok()
+    };
+    if !request.dry_run
+        && let Err(error) = handlers.forget_deleted_orphans(&is_selected).await
+    {
+        tracing::warn!(error = error.message, "cannot remove the records of deleted images");
+    }
+    results
 }
 
 /// Removes the manifests that lost their tags more than `retention` ago, until it is dropped.

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
+use corten_admin_api::repositories::Pruned;
 use corten_base::Random;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -21,7 +22,7 @@ use crate::collector::Collector;
 use crate::error::{Code, Result};
 use crate::handlers::{Handlers, Request};
 use crate::names::Name;
-use crate::prune::enforce_retention;
+use crate::prune::{Prune, enforce_retention, prune_selected};
 use crate::response::{self, Response};
 use crate::route::{Route, route};
 use crate::storage::Storage;
@@ -50,7 +51,13 @@ impl Registry {
         let storage = Storage::new(images_dir, limits.reserve.clone());
         let store = cluster.as_ref().map(|cluster| cluster.store.clone());
         let ledger = cluster.map(|cluster| Arc::new(Ledger::new(cluster)));
-        let collector = Collector::new(workloads, ledger.clone());
+        let shared = ledger.clone();
+        let collector = Collector::new(
+            workloads,
+            Box::new(move |repository, manifests| {
+                shared.as_ref().map_or(Ok(()), |ledger| ledger.record_removal(repository, manifests))
+            }),
+        );
         let replica = ledger
             .map(|ledger| Arc::new(Replica::new(ledger, Arc::clone(&storage), Arc::clone(&collector), limits.clone())));
         if let Some(replica) = &replica {
@@ -65,6 +72,17 @@ impl Registry {
             tokio::spawn(cancel.run_until_cancelled_owned(enforce_retention(Arc::clone(&handlers), retention)));
         }
         Self { handlers, slots: Mutex::default() }
+    }
+
+    /// Prunes the selected repositories in which the user may delete.
+    pub async fn prune(&self, user: &dyn User, request: &Prune) -> std::io::Result<Vec<Pruned>> {
+        Ok(prune_selected(&self.handlers, self.repositories(user, Verb::Delete).await?, user, request).await)
+    }
+
+    /// Records that the content of a namespace's repositories belongs to the Namespace with this UID, which is about to
+    /// be removed. Content that an earlier one has left keeps its owner.
+    pub async fn orphan(&self, namespace: &str, uid: &str) -> std::io::Result<()> {
+        self.handlers.orphan(namespace, uid).await
     }
 
     /// Handles a request for a path under `/v2`. `user` is `None` if the client has no valid credentials.

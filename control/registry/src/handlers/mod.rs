@@ -3,6 +3,7 @@
 mod blobs;
 mod lists;
 mod manifests;
+mod orphans;
 mod uploads;
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Writes and removes the records of orphaned content.
+//! Hides orphaned content, and writes and removes its records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,30 +7,57 @@ use bytes::Bytes;
 use corten_store::cluster_version::{self, IMAGE_COPIES};
 use corten_store::{Op, Store, Txn};
 
-use super::{CONTENT, Orphan, REPOSITORIES, key, read};
-use crate::Registry;
+use super::Handlers;
+use crate::User;
 use crate::cluster::{MAX_CHANGES, recorded_manifests, recorded_repositories};
 use crate::error::{Code, Result};
-use crate::handlers::Handlers;
-use crate::names::{Digest, Name};
+use crate::names::{Digest, Name, Reference};
+use crate::orphans::{CONTENT, Hidden, Orphan, REPOSITORIES, had_other_owner, key, read};
 use crate::repository::Repository;
 
-impl Registry {
-    /// Records that the content of a namespace's repositories belongs to the Namespace with this UID, which is about to
-    /// be removed. Content that an earlier one has left keeps its owner.
-    pub async fn orphan(&self, namespace: &str, uid: &str) -> io::Result<()> {
-        let handlers = &self.handlers;
+impl Handlers {
+    pub(crate) fn hidden(&self, name: &Name, user: &dyn User) -> Hidden {
+        self.hidden_unless(name, || user.owners(name.as_str()).filter(|_| !user.sees_orphans(name.as_str())))
+    }
+
+    /// Returns the content that does not belong to the repository's current namespace.
+    pub(crate) fn orphaned(&self, name: &Name, user: &dyn User) -> Hidden {
+        self.hidden_unless(name, || user.owners(name.as_str()))
+    }
+
+    pub(crate) async fn is_manifest_hidden(&self, name: &Name, reference: &Reference, user: &dyn User) -> Result<bool> {
+        let hidden = self.hidden(name, user);
+        match reference {
+            _ if hidden.is_empty() => Ok(false),
+            Reference::Digest(digest) => Ok(hidden.contains(digest)),
+            Reference::Tag(tag) => {
+                self.catch_up(name).await?;
+                let tag = tag.clone();
+                let digest = self.storage.read(name, move |repository| repository.resolve(&tag)).await?;
+                Ok(digest.is_some_and(|digest| hidden.contains(&digest)))
+            }
+        }
+    }
+
+    /// Returns the content of all deleted namespaces but the `visible` ones.
+    pub(crate) fn hidden_unless(&self, name: &Name, visible: impl FnOnce() -> Option<Vec<String>>) -> Hidden {
+        let store = self.store.as_ref().filter(|store| had_other_owner(&store.snapshot(), name.as_str()));
+        Hidden { name: name.clone(), filter: store.and_then(|store| Some((store.clone(), visible()?))) }
+    }
+
+    /// Implements [`crate::Registry::orphan`].
+    pub(crate) async fn orphan(&self, namespace: &str, uid: &str) -> io::Result<()> {
         // Older servers would neither hide the content nor release it after a push.
         let is_supported = |store: &&Store| cluster_version::of(&store.snapshot()) >= IMAGE_COPIES;
-        let Some(store) = handlers.store.as_ref().filter(is_supported) else { return Ok(()) };
+        let Some(store) = self.store.as_ref().filter(is_supported) else { return Ok(()) };
         let mut names: BTreeSet<Name> = recorded_repositories(&store.snapshot()).collect();
-        if handlers.storage.exists() {
-            names.extend(handlers.storage.repositories(|_| Ok(true)).await?);
+        if self.storage.exists() {
+            names.extend(self.storage.repositories(|_| Ok(true)).await?);
         }
         names.retain(|name| name.namespace() == namespace);
         for name in names {
             let put = |key, value| Op::Put { key, value, stamp: None, lease: 0 };
-            let (content, _) = handlers.content(store, &name).await?;
+            let (content, _) = self.content(store, &name).await?;
             let mut ops = vec![put(Bytes::from(format!("{REPOSITORIES}{name}")), Bytes::new())];
             for (digest, is_manifest) in content {
                 if read(&store.snapshot(), name.as_str(), digest.as_str()).is_none() {
@@ -43,9 +70,7 @@ impl Registry {
         }
         Ok(())
     }
-}
 
-impl Handlers {
     /// Gives content that was pushed again to the current namespace. The text of a manifest, pushed as a blob, does not
     /// prove that the client has its layers.
     pub(crate) async fn release(&self, name: &Name, manifest: Option<&Digest>, blobs: &[Digest]) -> Result<()> {
