@@ -9,8 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::download::{cached, debian};
-use crate::node;
+use crate::download::{cached, debian, node};
 use crate::run::{output, run, step};
 
 /// The environment variable through which tests and the demo get the directory.

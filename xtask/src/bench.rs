@@ -1,38 +1,13 @@
 //! Runs the programs of tests/bench and tests/e2e: the benchmarks, the training, the demo and the fault injectors.
 
-use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
-use crate::native::{self, GIVEN_SERVER};
-use crate::run::{self, Cargo, step, target};
-use crate::{
-    base_images, clients, dashboard, docker, extensions, ha, ingress, monitoring, requirements, setup, testbox, vm,
-};
-
-/// Prepares the workload of profile-guided optimization. Returns a function that runs it with a server and the directory
-/// of its counters.
-pub(crate) fn training() -> Result<impl FnOnce(&Path, &Path) -> Result<()>> {
-    ensure!(
-        requirements::can_create_namespaces(),
-        "the training of the server needs root and network namespaces: run this command as root, or add --no-pgo"
-    );
-    setup::machine()?;
-    testbox::build()?;
-    step("build the training workload");
-    Cargo::new("build").args(["--locked", "--package", "corten-bench", "--bin", "bench"]).run()?;
-    let mut command = with_tools(&target().join("debug/bench"))?;
-    Ok(move |server: &Path, profiles: &Path| {
-        run::run(command.args(["training", "--profiles"]).arg(profiles).env(GIVEN_SERVER, server))
-    })
-}
-
-fn with_tools(program: &Path) -> Result<Command> {
-    let mut command = Command::new(program);
-    command.env("CORTEN_TESTBOX", target().join("testbox")).env("CORTEN_KUBECTL", clients::kubectl()?);
-    Ok(command)
-}
+use crate::requirements::GIVEN_SERVER;
+use crate::run::{self, step, target};
+use crate::training::with_tools;
+use crate::{base_images, clients, dashboard, docker, extensions, ha, ingress, monitoring, native, setup, testbox, vm};
 
 /// Builds a release of some programs of tests/e2e, tests/simulation and the server. Cargo resolves features for the selected
 /// packages, so selecting the same ones each time compiles their dependencies once.
@@ -103,4 +78,10 @@ pub(crate) fn end_to_end(program: &str, words: &[&str]) -> Result<()> {
     }
     step(program);
     run::run(command.env(GIVEN_SERVER, given.unwrap_or_else(|| release.join("corten"))))
+}
+
+/// Built with the features of the whole workspace, so that it shares its dependencies with [`end_to_end`].
+pub(crate) fn simulate(words: &[&str]) -> Result<()> {
+    build_test_programs(&["corten-simulation"])?;
+    run::run(Command::new(target().join("release/corten-simulation")).args(words))
 }

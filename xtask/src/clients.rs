@@ -5,21 +5,8 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::download::{cached, conda, debian, npm, python};
-use crate::requirements::{BUILDS, DOCKER, E2E, HA, NETWORK, Tests};
+use crate::requirements::{Client, DOCKER, E2E, NETWORK};
 use crate::run::{find, replace_link, step, target};
-use crate::{docker, extensions};
-
-/// A client that some tests need. They find it through an environment variable.
-pub(crate) struct Client {
-    /// Name of the environment variable.
-    pub(crate) variable: &'static str,
-    /// Description for messages.
-    pub(crate) description: &'static str,
-    /// The tests that need it.
-    pub(crate) tests: &'static [Tests],
-    /// Returns the client's path, downloading it if necessary.
-    pub(crate) fetch: fn() -> Result<PathBuf>,
-}
 
 /// The clients of the tests that need root.
 pub(crate) const CLIENTS: &[Client] = &[
@@ -68,21 +55,6 @@ pub(crate) const CLIENTS: &[Client] = &[
         fetch: registry,
     },
     Client {
-        variable: "CORTEN_DOCKER",
-        description: "Docker's clients",
-        tests: &[
-            (DOCKER, ""),
-            (E2E, "monitoring::dashboard::"),
-            (HA, "ca_rotation::application::"),
-            (HA, "cluster_backup::"),
-            (HA, "maintenance::application::"),
-            (HA, "maintenance::upgrade::"),
-            (HA, "recovery::"),
-        ],
-        fetch: docker::client_tools,
-    },
-    Client { variable: "CORTEN_BUSYBOX", description: "BusyBox", tests: &[(BUILDS, "")], fetch: docker::busybox },
-    Client {
         variable: "CORTEN_PYTHON",
         description: "Kubernetes' Python client and schemathesis",
         tests: &[(E2E, "python::"), (E2E, "schemathesis::")],
@@ -110,12 +82,6 @@ pub(crate) const CLIENTS: &[Client] = &[
         description: "Helm",
         tests: &[(E2E, "extensions::helm::")],
         fetch: || conda::program("helm"),
-    },
-    Client {
-        variable: "CORTEN_KOPF_IMAGE",
-        description: "Python and kopf",
-        tests: &[(E2E, "extensions::helm::"), (E2E, "extensions::kopf::")],
-        fetch: extensions::kopf_image,
     },
     Client {
         variable: "CORTEN_TRAEFIK",

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use crate::architecture::Architecture;
 use crate::download::python;
 use crate::run::{Cargo, output, root, step, target};
-use crate::{bench, dashboard, pgo, setup};
+use crate::{dashboard, pgo, setup, training};
 
 pub(crate) const PACKAGE: &str = "corten-remote";
 /// Each platform of the client, and its Rust target.
@@ -70,7 +70,7 @@ pub(crate) fn client_extension(platform: &str) -> &'static str {
 pub(crate) fn server(architecture: Architecture, glibc: &str, uses_pgo: bool) -> Result<PathBuf> {
     let uses_pgo = uses_pgo && architecture == Architecture::host()?;
     // It can refuse, and does so before the long build.
-    let training = uses_pgo.then(bench::training).transpose()?;
+    let training = uses_pgo.then(training::prepare).transpose()?;
     let (triple, shim, dashboard) = (architecture.triple("gnu"), shim(architecture)?, dashboard::dist()?);
     let cargo = || {
         let cargo = cargo("rustc", "corten", "server", &format!("{triple}.{glibc}"))?;

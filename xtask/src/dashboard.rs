@@ -8,9 +8,9 @@ use std::{env, fs};
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
-use crate::download::npm;
+use crate::download::{node, npm};
 use crate::run::{Cargo, find, is_on_path, root, run, step, target};
-use crate::{node, setup};
+use crate::setup;
 
 /// The directory that the build script of corten-dashboard embeds.
 pub(crate) const DIST: &str = "CORTEN_DASHBOARD_DIST";

@@ -8,15 +8,29 @@ use std::process::Command;
 use anyhow::Result;
 use serde_json::json;
 
-use crate::base_images;
-use crate::clients::{self, Client};
 use crate::download::{debian, python};
-use crate::requirements::DOCKER;
+use crate::requirements::{BUILDS, Client, DOCKER, E2E, HA};
 use crate::run::{output, replace_link, target};
 use crate::testbox::{self, Item};
+use crate::{base_images, clients};
 
 /// The clients of the main tests.
 pub(crate) const CLIENTS: &[Client] = &[
+    Client {
+        variable: "CORTEN_DOCKER",
+        description: "Docker's clients",
+        tests: &[
+            (DOCKER, ""),
+            (E2E, "monitoring::dashboard::"),
+            (HA, "ca_rotation::application::"),
+            (HA, "cluster_backup::"),
+            (HA, "maintenance::application::"),
+            (HA, "maintenance::upgrade::"),
+            (HA, "recovery::"),
+        ],
+        fetch: client_tools,
+    },
+    Client { variable: "CORTEN_BUSYBOX", description: "BusyBox", tests: &[(BUILDS, "")], fetch: busybox },
     Client {
         variable: "CORTEN_DOCKERD",
         description: "dockerd",

@@ -7,15 +7,22 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::base_images::{unpack_packages, write_archive};
-use crate::clients::{self, Client};
 use crate::download::{cached, conda, python};
-use crate::requirements::E2E;
+use crate::requirements::{Client, E2E};
 use crate::run::{run, step, target};
-use crate::test::{Build, SERVER_TEST};
-use crate::{download, ha, requirements, setup};
+use crate::test_build::{Build, SERVER_TEST};
+use crate::{clients, download, ha, requirements, setup};
 
 /// The version of `python3` in the Debian suite of the base images.
 const PYTHON_VERSION: &str = "3.11";
+
+/// The operator that the tests of extensions run.
+pub(crate) const CLIENTS: &[Client] = &[Client {
+    variable: "CORTEN_KOPF_IMAGE",
+    description: "Python and kopf",
+    tests: &[(E2E, "extensions::helm::"), (E2E, "extensions::kopf::")],
+    fetch: kopf_image,
+}];
 
 pub(crate) const KUBE_APISERVER: Client = Client {
     variable: "CORTEN_KUBE_APISERVER",

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use crate::base_images;
-use crate::clients::Client;
 use crate::download::{conda, debian};
-use crate::requirements::{E2E, HA};
+use crate::requirements::{Client, E2E, HA};
 use crate::run::{replace_link, target};
 
 /// The reference for external etcd and for the etcd API. Some of its tests need no root.

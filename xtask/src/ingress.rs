@@ -6,11 +6,10 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::clients::{self, Client};
 use crate::download::{cached, conda, debian, npm};
-use crate::requirements::E2E;
+use crate::requirements::{Client, E2E};
 use crate::run::{root, run, step, target};
-use crate::{base_images, extensions, setup};
+use crate::{base_images, clients, extensions, setup};
 
 /// The clients of the main tests.
 pub(crate) const CLIENTS: &[Client] = &[

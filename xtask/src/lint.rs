@@ -5,8 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::download::{conda, npm, python};
-use crate::node;
+use crate::download::{conda, node, npm, python};
 use crate::requirements::Unmet;
 use crate::run::{root, run, step};
 

@@ -18,23 +18,20 @@ mod manual;
 mod metadata;
 mod monitoring;
 mod native;
-mod node;
 mod pgo;
 mod requirements;
 mod run;
 mod setup;
 mod test;
+mod test_build;
 mod testbox;
 mod tidy;
+mod training;
 mod up;
 mod upgrade;
 mod vm;
 
-use std::process::Command;
-
 use anyhow::{Context, Result, bail};
-
-use crate::run::target;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
   up [OPTIONS]    build the server quickly, install it and kubectl in /usr/local/bin, and start a cluster on this machine
@@ -119,7 +116,7 @@ fn main() -> Result<()> {
         ["chaos", words @ ..] => bench::end_to_end("chaos", words),
         ["storm", words @ ..] => bench::end_to_end("storm", words),
         ["fuzz", words @ ..] => fuzz::run(words),
-        ["sim", words @ ..] => simulate(words),
+        ["sim", words @ ..] => bench::simulate(words),
         ["dashboard"] => dashboard::dist().map(|directory| println!("{}", directory.display())),
         ["manual"] => manual::build(),
         ["manual", "--check"] => manual::check(),
@@ -131,10 +128,4 @@ fn main() -> Result<()> {
         [name, filters @ ..] => test::run_suite(name, filters).context(USAGE)?,
         [] => bail!("{USAGE}"),
     }
-}
-
-/// Built with the features of the whole workspace, so that it shares its dependencies with [`end_to_end`].
-fn simulate(words: &[&str]) -> Result<()> {
-    bench::build_test_programs(&["corten-simulation"])?;
-    run::run(Command::new(target().join("release/corten-simulation")).args(words))
 }

@@ -1,8 +1,7 @@
 //! The programs for the tests of the dashboard, `why`, alerts, metrics history, log search and history.
 
-use crate::clients::Client;
 use crate::download::{conda, debian, python};
-use crate::requirements::E2E;
+use crate::requirements::{Client, E2E};
 use crate::{base_images, dashboard};
 
 /// The clients of the main tests.

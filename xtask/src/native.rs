@@ -6,11 +6,10 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use crate::architecture::Architecture;
+use crate::requirements::GIVEN_SERVER;
 use crate::run::{output, step, target};
-use crate::{bench, dashboard, pgo, setup};
+use crate::{dashboard, pgo, setup, training};
 
-/// The variable that names the program to test or measure.
-pub(crate) const GIVEN_SERVER: &str = "CORTEN_BIN";
 const SERVER: [&str; 5] = ["--locked", "--package", "corten", "--bin", "corten"];
 /// The first glibc that reads packed relocations.
 const PACKING_GLIBC: (u32, u32) = (2, 36);
@@ -25,7 +24,7 @@ pub(crate) fn quick_server() -> Result<PathBuf> {
 
 /// Builds the server with profile-guided optimization, and returns its path.
 pub(crate) fn optimized_server() -> Result<PathBuf> {
-    let (train, triple) = (bench::training()?, &Architecture::host()?.triple("gnu"));
+    let (train, triple) = (training::prepare()?, &Architecture::host()?.triple("gnu"));
     // With a target, build scripts are not instrumented.
     let cargo = &|| Ok(dashboard::cargo("rustc")?.args(["--profile", "server", "--target", triple]).args(SERVER));
     let (program, directory) = (target().join(triple).join("server/corten"), &target().join("pgo/native"));

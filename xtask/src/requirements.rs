@@ -4,11 +4,12 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::clients::Client;
 use crate::run::root;
 
 /// Set when the machine can create namespaces: a test that would skip itself fails instead.
 pub(crate) const MUST_RUN: &str = "CORTEN_MUST_RUN";
+/// The variable that names the program to test or measure.
+pub(crate) const GIVEN_SERVER: &str = "CORTEN_BIN";
 /// The directory with upstream's OpenAPI document, golden objects and default RBAC policy.
 pub(crate) const REFERENCE_DATA: &str = "CORTEN_REFERENCE_DATA";
 
@@ -17,6 +18,18 @@ pub(crate) const REFERENCE_DATA: &str = "CORTEN_REFERENCE_DATA";
 pub(crate) type Tests = (&'static str, &'static str);
 /// One test: its package, and the name of its function.
 type Test = (&'static str, &'static str);
+
+/// A client that some tests need. They find it through an environment variable.
+pub(crate) struct Client {
+    /// Name of the environment variable.
+    pub(crate) variable: &'static str,
+    /// Description for messages.
+    pub(crate) description: &'static str,
+    /// The tests that need it.
+    pub(crate) tests: &'static [Tests],
+    /// Returns the client's path, downloading it if necessary.
+    pub(crate) fetch: fn() -> anyhow::Result<PathBuf>,
+}
 
 pub(crate) const E2E: &str = "corten-e2e::e2e";
 pub(crate) const DOCKER: &str = "corten-e2e::docker";

@@ -6,9 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::clients::Client;
 use crate::dashboard;
-use crate::requirements::{E2E, HA, Tests};
+use crate::requirements::{Client, E2E, HA, Tests};
 use crate::run::{run, step, target};
 
 /// The commits of the releases.

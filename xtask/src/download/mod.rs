@@ -7,6 +7,7 @@ mod checksums;
 pub(crate) mod conda;
 pub(crate) mod debian;
 mod debian_mirror;
+pub(crate) mod node;
 pub(crate) mod npm;
 pub(crate) mod python;
 

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use super::{cached, lock_path, read_lock};
-use crate::node;
+use super::{cached, lock_path, node, read_lock};
 use crate::run::{run, step};
 
 /// Returns a directory whose node_modules has the packages of `xtask/locks/npm/NAME`.

@@ -1,6 +1,5 @@
 //! Runs the checks and the tests, the fastest first.
 
-mod build;
 mod progress;
 mod report;
 mod runner;
@@ -10,7 +9,6 @@ mod tree;
 
 use anyhow::{Context, Result, bail};
 
-pub(crate) use self::build::{Build, SERVER_TEST};
 use self::progress::Progress;
 use self::report::Report;
 #[cfg(test)]

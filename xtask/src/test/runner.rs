@@ -4,20 +4,20 @@ use std::ffi::OsString;
 
 use anyhow::{Result, ensure};
 
-use super::build::{Build, Listed};
 use super::report::Report;
 use super::selection::{Selection, check_names};
 use super::suites::{self, Suite};
-use crate::clients::{self, Client};
-use crate::requirements::{self, Unmet};
+use crate::requirements::{self, Client, Unmet};
 use crate::run::target;
-use crate::{dashboard, docker, download, ha, ingress, monitoring, setup, testbox, upgrade, vm};
+use crate::test_build::{Build, Listed};
+use crate::{clients, dashboard, docker, download, extensions, ha, ingress, monitoring, setup, testbox, upgrade, vm};
 
 const THREADS: &str = "NEXTEST_TEST_THREADS";
-const CLIENTS: [&[Client]; 8] = [
+const CLIENTS: [&[Client]; 9] = [
     &[ha::ETCD],
     clients::CLIENTS,
     docker::CLIENTS,
+    extensions::CLIENTS,
     ha::CLIENTS,
     ingress::CLIENTS,
     monitoring::CLIENTS,

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 
-use super::build::{Listed, SERVER_TEST};
 use super::suites::{self, Suite};
 use crate::metadata::{Package, Target, packages};
 use crate::requirements::{BENCH, DOCKER, E2E, HA};
+use crate::test_build::{Listed, SERVER_TEST};
 
 /// A set of tests.
 pub(super) struct Selection {

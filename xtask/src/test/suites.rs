@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 
-use super::build::Listed;
 use crate::requirements::{BENCH, DOCKER, E2E, HA, NETWORK, Tests, XTASK, includes, prefix_filter};
+use crate::test_build::Listed;
 use crate::{bench, extensions, upgrade};
 
 /// A command of xtask that tests more than the default run does.
@@ -291,7 +291,7 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "release",
-        paths: &["tests/bench", "xtask/src/cross.rs", "xtask/src/pgo.rs"],
+        paths: &["tests/bench", "xtask/src/cross.rs", "xtask/src/pgo.rs", "xtask/src/training.rs"],
         tests: &[(BENCH, "training::tests::"), (XTASK, "pgo::tests::")],
         main: &[],
         run: Run::Tests,
@@ -303,7 +303,7 @@ pub(super) const SUITES: &[Suite] = &[
         ..NO_TESTS
     },
     // These three need a release build, so no change adds them.
-    Suite { name: "sim", run: Run::Program(|| crate::simulate(&[])), ..NO_TESTS },
+    Suite { name: "sim", run: Run::Program(|| bench::simulate(&[])), ..NO_TESTS },
     Suite { name: "storm", run: Run::Program(|| bench::end_to_end("storm", &[])), ..NO_TESTS },
     Suite { name: "chaos", run: Run::Program(|| bench::end_to_end("chaos", &[])), ..NO_TESTS },
     Suite { name: "client", paths: &["bin/common", "bin/remote", "core", "front"], ..NO_TESTS },

@@ -16,8 +16,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 
 use self::system::System;
-use crate::clients::Client;
-use crate::requirements::HA;
+use crate::requirements::{Client, GIVEN_SERVER, HA};
 use crate::{native, setup};
 
 /// What the tests of replicated volumes need for their emulated workers. An unoptimized build would be too slow there.
@@ -29,7 +28,7 @@ pub(crate) const CLIENTS: &[Client] = &[
         fetch: workers,
     },
     Client {
-        variable: native::GIVEN_SERVER,
+        variable: GIVEN_SERVER,
         description: "a release build",
         tests: &[(HA, "replicated::")],
         fetch: native::given_or_release_server,

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::system;
 use crate::run::{Cargo, find, root, run, step, target};
-use crate::test::Build;
+use crate::test_build::Build;
 use crate::{clients, docker, download, ha, native, requirements, testbox};
 
 const KERNEL_OPTIONS: &str =

@@ -1,6 +1,6 @@
 //! Provides a Node.js that can build the dashboard, for every command that runs JavaScript.
 
-#[path = "../../front/dashboard/build/node.rs"]
+#[path = "../../../front/dashboard/build/node.rs"]
 mod version;
 
 use std::env;
@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 
-use crate::download::conda;
+use super::conda;
 use crate::run::{replace_link, target};
 
 /// Returns a command that finds Node.js and npm on its PATH.

@@ -64,13 +64,13 @@ impl Build {
     }
 
     /// Returns a command of nextest for these executables, which compiles nothing.
-    pub(super) fn nextest(&self, verb: &str) -> Cargo {
+    pub(crate) fn nextest(&self, verb: &str) -> Cargo {
         let nextest = Cargo::new("nextest").arg(verb).args(["--run-ignored", "all"]);
         nextest.arg("--binaries-metadata").arg(&self.binaries).arg("--cargo-metadata").arg(&self.workspace)
     }
 
     /// Fails if there were warnings, unless the toolchain is newer than the project's: each release of Rust adds lints.
-    pub(super) fn deny_warnings(&self) -> Result<()> {
+    pub(crate) fn deny_warnings(&self) -> Result<()> {
         const PINNED: &str = env!("CARGO_PKG_RUST_VERSION");
         if self.warnings == 0 {
             return Ok(());
@@ -84,15 +84,15 @@ impl Build {
 }
 
 /// A test of a build.
-pub(super) struct Listed {
-    pub(super) binary: String,
-    pub(super) name: String,
-    pub(super) is_selected: bool,
+pub(crate) struct Listed {
+    pub(crate) binary: String,
+    pub(crate) name: String,
+    pub(crate) is_selected: bool,
 }
 
 impl Listed {
     /// Reads the JSON output of `nextest list`.
-    pub(super) fn parse(json: &str) -> Result<Vec<Self>> {
+    pub(crate) fn parse(json: &str) -> Result<Vec<Self>> {
         let listing: Value = serde_json::from_str(json)?;
         let suites = listing.get("rust-suites").and_then(Value::as_object).context("nextest listed no executables")?;
         let tests = suites.iter().flat_map(|(binary, suite)| {
@@ -104,7 +104,7 @@ impl Listed {
         Ok(tests.collect())
     }
 
-    pub(super) fn is_in(&self, tests: &Tests) -> bool {
+    pub(crate) fn is_in(&self, tests: &Tests) -> bool {
         includes(tests, &self.binary, &self.name)
     }
 }
