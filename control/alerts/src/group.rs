@@ -81,7 +81,7 @@ pub(crate) fn observe(scope: &Scope, report: &Report, includes_logs: bool, now: 
         let reason = finding.origin.reason.as_str();
         let key =
             if SHARED_PROBLEMS.contains(&reason) { reason.to_owned() } else { format!("{} {family}", name(subject)) };
-        let id = crate::short_hash(&key);
+        let id = crate::id::short_hash(&key);
         let is_first = !is_delegated && ids.insert(id.clone());
         if item.object != *subject && item.object != Ref::cluster() || !is_first && key == reason {
             observations.affected.entry(id.clone()).or_default().insert(name(&item.object));
@@ -102,7 +102,7 @@ pub(crate) fn observe(scope: &Scope, report: &Report, includes_logs: bool, now: 
 pub(crate) fn unknown(scope: &Scope, errors: &[String], now: Timestamp) -> Observation {
     let namespace = if let Scope::Namespace(name) = scope { name.clone() } else { String::new() };
     let alert = Alert {
-        id: crate::short_hash(&format!("{scope:?} unknown")),
+        id: crate::id::short_hash(&format!("{scope:?} unknown")),
         cause: format!("{:?}", Cause::HealthUnknown),
         severity: "warning".to_owned(),
         object: Ref::cluster().to_string(),

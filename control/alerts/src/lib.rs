@@ -6,6 +6,7 @@
 //! Architecture invariant: a target's URL is a credential. No name, error or stored value contains it.
 
 mod group;
+mod id;
 mod ledger;
 mod message;
 mod outbox;
@@ -34,9 +35,4 @@ pub struct Settings {
     pub epoch: u64,
     /// The URL of the dashboard.
     pub dashboard: String,
-}
-
-/// Returns a short identifier for a text.
-fn short_hash(text: &str) -> String {
-    hex::encode(&ring::digest::digest(&ring::digest::SHA256, text.as_bytes()).as_ref()[..5])
 }

@@ -9,11 +9,10 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 
+use crate::send::REPEAT_INTERVAL;
 use crate::target::Kind;
 use crate::{Courier, Ledger};
 
-/// The interval of heartbeats, and of repetitions for Alertmanager.
-pub(crate) const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 /// DingTalk blocks a robot that sends more than 20 messages in a minute.
 const SPACING: Duration = Duration::from_millis(3100);
 /// More alerts than this share a message.

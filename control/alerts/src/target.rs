@@ -136,7 +136,7 @@ impl Target {
         let _ = url.set_username("");
         let _ = url.set_password(None);
         let name = format!("{format} at {}", url.authority());
-        Self { id: crate::short_hash(&format!("{format} {text}")), name, kind, url, login }
+        Self { id: crate::id::short_hash(&format!("{format} {text}")), name, kind, url, login }
     }
 
     /// Removes the parts of the URL that a server may have repeated in an error.

@@ -1,19 +1,14 @@
 //! A directory of snapshots, local or in S3.
 
-use std::io::{Read, Write};
+use std::io::Read;
 
 use anyhow::Context;
-use corten_base::Timestamp;
 
 use crate::client::S3Options;
 use crate::directory::Directory;
+use crate::file::{Content, Listed, Verify};
 use crate::location::Location;
 use crate::s3::Bucket;
-
-/// Produces a file's content.
-pub(crate) type Content<'a> = &'a mut dyn FnMut(&mut dyn Write) -> anyhow::Result<()>;
-/// Checks the content that was stored.
-pub(crate) type Verify<'a> = &'a dyn Fn(&mut dyn Read) -> anyhow::Result<()>;
 
 /// An open directory of snapshots. All methods block.
 pub struct Destination {
@@ -24,17 +19,6 @@ pub struct Destination {
 enum Backend {
     Directory(Directory),
     Bucket(Box<Bucket>),
-}
-
-/// A file in a destination.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
-    /// Its name, without the directory.
-    pub name: String,
-    /// Its size in bytes.
-    pub size: u64,
-    /// Modification time.
-    pub modified: Timestamp,
 }
 
 impl Destination {

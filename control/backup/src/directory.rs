@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use corten_base::Timestamp;
 
-use crate::destination::{Content, Listed, Verify};
+use crate::file::{Content, Listed, Verify};
 use crate::name::{TEMPORARY_PREFIX, temporary_name};
 
 const BUFFER_BYTES: usize = 256 << 10;

@@ -6,6 +6,7 @@ mod client;
 mod credentials;
 mod destination;
 mod directory;
+mod file;
 mod location;
 mod name;
 mod objects;
@@ -13,7 +14,8 @@ mod s3;
 mod schedule;
 
 pub use client::S3Options;
-pub use destination::{Destination, Listed};
+pub use destination::Destination;
+pub use file::Listed;
 pub use location::Location;
 pub use name::Owner;
 pub use objects::Objects;

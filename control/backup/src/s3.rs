@@ -14,7 +14,7 @@ use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt};
 use tokio::runtime::Runtime;
 
 use crate::client::{BRIEF, S3Options, explain};
-use crate::destination::{Content, Listed, Verify};
+use crate::file::{Content, Listed, Verify};
 use crate::name::{TEMPORARY_PREFIX, temporary_name};
 
 /// Size of an upload's parts, and so of its buffer. S3 requires at least 5 MiB.

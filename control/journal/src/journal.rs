@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use crate::query::{Page, Scan};
 use crate::queue::Queue;
 use crate::record::{Header, Record};
-use crate::writer::{NEW, Writer};
+use crate::writer::{Config, NEW, Writer};
 use crate::{block, ring, transfer};
 
 /// How long a record waits for others to share its block.
@@ -24,17 +24,6 @@ const SYNC_DELAY: Duration = Duration::from_secs(2);
 
 /// A position of [`Journal::export`] is the number of a segment, plus this in the main ring.
 const MAIN_POSITION: u64 = 1 << 48;
-
-/// Configuration of a [`Journal`].
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The directory of its files.
-    pub dir: PathBuf,
-    /// The store's key file.
-    pub key_file: PathBuf,
-    /// The limit on the size of its files.
-    pub max_bytes: u64,
-}
 
 /// The journal of one server. Dropping it stops its thread.
 pub struct Journal {

@@ -22,9 +22,10 @@ mod writer;
 
 pub use data_loss::may_delete_volume_data;
 pub use diff::{Change, diff, differs};
-pub use journal::{Config, Journal};
+pub use journal::Journal;
 pub use query::{Found, Gap, Page};
 pub use record::{Header, Operation, Record};
 pub use restore::{changed_since_creation, restorable};
 pub use revert::{Reverted, revert};
 pub use shape::Root;
+pub use writer::Config;

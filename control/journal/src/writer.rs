@@ -10,7 +10,6 @@ use corten_store::Keyring;
 use serde_json::Value;
 
 use crate::allowance::{Allowance, Verdict};
-use crate::journal::Config;
 use crate::queue::{Batch, Loss};
 use crate::record::{Header, Operation, Record};
 use crate::ring::{self, Ring};
@@ -26,6 +25,17 @@ const BLOCK_BYTES: u64 = 256 << 10;
 /// The parts of the journal's size for the ring of frequent changes, and for one object in one hour.
 const FREQUENT_DIVISOR: u64 = 4;
 const ALLOWANCE_DIVISOR: u64 = 256;
+
+/// Configuration of a [`Journal`](crate::Journal).
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The directory of its files.
+    pub dir: PathBuf,
+    /// The store's key file.
+    pub key_file: PathBuf,
+    /// The limit on the size of its files.
+    pub max_bytes: u64,
+}
 
 /// Receives a frame.
 pub(crate) type Subscriber = Box<dyn Fn(Bytes) + Send>;

@@ -11,7 +11,7 @@ mod patterns;
 
 pub use context::{Entry, EntryKind, Fingerprint, Hasher, MAX_CONTEXT_BYTES, MAX_ENTRIES, compress, decompress};
 pub use glob::PatternError;
-pub use messages::{BaseImage, ContextFiles, FromNode, Image, Input, Location, Message, Start, ToNode};
+pub use messages::{BaseImage, ContextFiles, FetchImage, FromNode, Image, Input, Location, Message, Start, ToNode};
 pub use patterns::Patterns;
 
 /// The value of the `Upgrade` header on both connections.
@@ -22,10 +22,3 @@ pub const NODE_PATH: &str = "/corten/build/";
 pub const POD_IMAGE: &str = "localhost/corten.dev/build:1";
 /// The size of the parts in which files and blobs are sent.
 pub const CHUNK_BYTES: usize = 256 << 10;
-
-/// Gets an image as the build's pod would, and returns its ID. A user and a password replace the pod's pull secrets.
-pub type FetchImage = Box<
-    dyn Fn(BaseImage, Option<(String, String)>) -> futures::future::BoxFuture<'static, Result<String, String>>
-        + Send
-        + Sync,
->;

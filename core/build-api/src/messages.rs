@@ -144,3 +144,10 @@ pub struct BaseImage {
     /// Its registry is asked even if the image is present.
     pub pull: bool,
 }
+
+/// Gets an image as the build's pod would, and returns its ID. A user and a password replace the pod's pull secrets.
+pub type FetchImage = Box<
+    dyn Fn(BaseImage, Option<(String, String)>) -> futures::future::BoxFuture<'static, Result<String, String>>
+        + Send
+        + Sync,
+>;

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use corten_api::selector::Labels;
 
-use crate::informer::{Key, Kind};
+use crate::key::{Key, Kind};
 
 /// An index that a controller adds to an informer. Its name must be unique for the kind.
 pub struct Index<K> {

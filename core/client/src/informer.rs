@@ -2,60 +2,25 @@
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::fmt::{self, Debug};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::Typed;
 use corten_base::chain;
 use futures::StreamExt;
 use kube::runtime::watcher::{self, Event};
-use kube::{Client, Resource, ResourceExt};
+use kube::{Client, Resource};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::key::{Key, Kind};
 use crate::raw::{Events, sized_events};
 use crate::store::Store;
 use crate::trim::{shrink_lists, trim};
 
 /// Minimum time between two warnings about the same failing watch.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Namespace (empty for cluster-scoped kinds) and name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Key {
-    /// Namespace; empty for cluster-scoped kinds.
-    pub namespace: String,
-    /// Name.
-    pub name: String,
-}
-
-impl Key {
-    /// Creates a key.
-    #[must_use]
-    pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { namespace: namespace.into(), name: name.into() }
-    }
-
-    /// Returns the key of an object.
-    #[must_use]
-    pub fn from_object(object: &impl ResourceExt) -> Self {
-        Self { namespace: object.namespace().unwrap_or_default(), name: object.name_any() }
-    }
-}
-
-impl fmt::Display for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.namespace.is_empty() { f.write_str(&self.name) } else { write!(f, "{}/{}", self.namespace, self.name) }
-    }
-}
-
-/// A kind that can be cached.
-pub trait Kind: Resource<DynamicType = ()> + Typed + Clone + Debug + Send + Sync + 'static {}
-
-impl<K> Kind for K where K: Resource<DynamicType = ()> + Typed + Clone + Debug + Send + Sync + 'static {}
 
 /// Event handler; receives the old and the new object.
 type Listener<K> = Box<dyn Fn(Option<&Arc<K>>, Option<&Arc<K>>) + Send + Sync>;

@@ -7,7 +7,8 @@ use corten_api::meta::ObjectMeta;
 use corten_api::selector::Labels;
 
 use crate::index::{Index, Selecting, Term};
-use crate::informer::{Informer, Key, Kind};
+use crate::informer::Informer;
+use crate::key::{Key, Kind};
 use crate::store::{Cached, Found};
 
 /// Pods by the node that they are bound to.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::Node;
 
 use crate::index::{Postings, Term};
-use crate::informer::{Key, Kind};
+use crate::key::{Key, Kind};
 use crate::packer::{Packed, Packer};
 
 /// Maximum size of the decoded objects of a kind, each counted as its JSON and its outermost struct. Nodes are exempt,

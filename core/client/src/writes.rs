@@ -6,7 +6,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kube::Resource;
 
-use crate::informer::{Informer, Kind};
+use crate::informer::Informer;
+use crate::key::Kind;
 
 /// Maximum wait for a write to appear in the cache. Equal to upstream's `ExpectationsTimeout`; giving up sooner risks
 /// repeating the write.

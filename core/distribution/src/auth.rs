@@ -9,8 +9,8 @@ use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, WWW_A
 use reqwest::{Method, Response};
 use url::{Url, form_urlencoded};
 
-use super::client::{MAX_REDIRECTS, Transport, is_same_server, redirect};
 use super::failure::{Failure, read_body};
+use super::transport::{MAX_REDIRECTS, Transport, is_same_server, redirect};
 
 const MAX_TOKEN_RESPONSE_BYTES: u64 = 256 << 10;
 

@@ -2,31 +2,28 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use corten_http::{Proxies, client_builder};
-use reqwest::header::{ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RANGE};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, RANGE};
 use reqwest::{Body, Method, Response, StatusCode};
 use tokio::sync::Mutex;
 use url::{Origin, Url};
 
 use super::auth::Challenge;
-use super::config::Endpoint;
+use super::endpoint::Endpoint;
 use super::failure::{Failure, read_body};
 use super::tls::Tls;
+use super::transport::{MAX_REDIRECTS, Transport, is_same_server, redirect};
 use crate::content::{MAX_PULLED_DOCUMENT_BYTES, SCHEMA_1, digest_hex, digest_of};
 use crate::reference::ImageRef;
 
 /// Default time without data after which a request is retried.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-pub(crate) const MAX_REDIRECTS: usize = 10;
 /// Maximum number of authentication challenges for one request.
 const MAX_CHALLENGES: usize = 3;
 /// Servers for which a token is remembered.
 const MAX_AUTHORIZATIONS: usize = 16;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_UPLOAD_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 const MANIFEST_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.oci.image.manifest.v1+json, \
@@ -285,66 +282,6 @@ impl fmt::Display for Client {
         let Endpoint { url, repository, .. } = &self.endpoint;
         write!(f, "{}{}/{repository}", url.origin().ascii_serialization(), url.path())
     }
-}
-
-/// Sends single HTTP requests, through a proxy where the environment says so.
-#[derive(Clone)]
-pub struct Transport(reqwest::Client);
-
-impl Transport {
-    fn new(tls: &Tls, stall_timeout: Duration) -> Result<Self, String> {
-        Self::build(client_builder(tls.client_config(), Proxies::environment()), stall_timeout)
-    }
-
-    /// A transport that never uses a proxy.
-    pub fn direct(tls: &rustls::ClientConfig, stall_timeout: Duration) -> Result<Self, String> {
-        Self::build(client_builder(tls.clone(), Proxies::none()), stall_timeout)
-    }
-
-    /// A direct transport that reaches the host `name` at these addresses.
-    pub(crate) fn pinned(
-        tls: &rustls::ClientConfig,
-        name: &str,
-        addresses: &[SocketAddr],
-        stall_timeout: Duration,
-    ) -> Result<Self, String> {
-        Self::build(client_builder(tls.clone(), Proxies::none()).resolve_to_addrs(name, addresses), stall_timeout)
-    }
-
-    fn build(builder: reqwest::ClientBuilder, stall_timeout: Duration) -> Result<Self, String> {
-        builder
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(stall_timeout)
-            .build()
-            .map(Self)
-            .map_err(|error| format!("cannot create an HTTP client: {error}"))
-    }
-
-    pub(crate) async fn send(
-        &self,
-        method: Method,
-        url: &Url,
-        headers: HeaderMap,
-        body: Option<Body>,
-    ) -> Result<Response, Failure> {
-        let mut request = self.0.request(method, url.clone()).headers(headers).header(ACCEPT_ENCODING, "identity");
-        if let Some(body) = body {
-            request = request.body(body);
-        }
-        request.send().await.map_err(|error| Failure::transport(error, url))
-    }
-}
-
-/// The target of a redirect response.
-pub(crate) fn redirect(response: &Response) -> Option<Url> {
-    let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection())?;
-    response.url().join(location.to_str().ok()?).ok()
-}
-
-/// Whether credentials for `from` may go to `to`: the origin is the same, or upgraded to HTTPS.
-pub(crate) fn is_same_server(from: &Url, to: &Url) -> bool {
-    from.authority() == to.authority() && (from.scheme() == to.scheme() || to.scheme() == "https")
 }
 
 fn manifest_headers() -> HeaderMap {

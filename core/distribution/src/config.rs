@@ -3,8 +3,6 @@
 //! Format: <https://docs.k3s.io/installation/private-registry>
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,6 +15,8 @@ use url::Url;
 
 use super::Client;
 use super::auth::Credential;
+use super::endpoint::Endpoint;
+use super::file::read_file;
 use super::tls::Tls;
 use crate::ClusterRegistry;
 use crate::error::{Error, Result};
@@ -24,7 +24,6 @@ use crate::reference::{DOCKER_HUB, DOCKER_INDEX, ImageRef, is_host};
 
 const DOCKER_HUB_API: &str = "registry-1.docker.io";
 const WILDCARD: &str = "*";
-const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// Validated registry configuration. The default has no mirrors and no credentials.
 #[derive(Clone, Default)]
@@ -45,21 +44,6 @@ struct Mirror {
 struct Host {
     credential: Option<Credential>,
     tls: Tls,
-}
-
-/// A server that may have an image.
-#[derive(Clone)]
-pub struct Endpoint {
-    /// API root, such as `https://example.com/v2`.
-    pub(crate) url: Url,
-    /// Repository name after rewrites.
-    pub(crate) repository: String,
-    /// The image's own registry, if this is a mirror of it.
-    pub(crate) namespace: Option<String>,
-    pub(crate) credential: Option<Credential>,
-    pub(crate) tls: Tls,
-    /// HTTPS on a loopback address: only tried if the endpoint before it does not speak plain HTTP.
-    pub(crate) is_tls_fallback: bool,
 }
 
 /// Credentials for one registry, as Docker's clients store and send them.
@@ -404,17 +388,6 @@ fn endpoint_url(text: &str) -> Result<Url, String> {
     let path = url.path().trim_end_matches('/').to_owned();
     url.set_path(if path.is_empty() { "/v2" } else { &path });
     Ok(url)
-}
-
-/// Reads a configuration file. It is read again for every pull, so a pipe would not work.
-pub(crate) fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
-    let metadata = path.metadata()?;
-    if !(metadata.is_file() || path == Path::new("/dev/null")) || metadata.len() > MAX_FILE_BYTES {
-        return Err(std::io::Error::other(format!("expected a regular file of at most {} MiB", MAX_FILE_BYTES >> 20)));
-    }
-    let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -10,25 +10,30 @@ mod client;
 mod cluster;
 mod config;
 mod content;
+mod endpoint;
 mod error;
 mod failover;
 mod failure;
+mod file;
 mod reference;
 mod remote;
 mod tls;
+mod transport;
 #[cfg(unix)]
 mod upload;
 
-pub use client::{Client, Resolved, STALL_TIMEOUT, Transport};
+pub use client::{Client, Resolved, STALL_TIMEOUT};
 pub use cluster::{ClusterRegistry, is_named};
-pub use config::{Endpoint, Login, Registries};
+pub use config::{Login, Registries};
 pub use content::{
     MAX_DOCUMENT_BYTES, MAX_PULLED_DOCUMENT_BYTES, OCI_INDEX, SCHEMA_1, digest_hex, digest_of, media_type,
 };
+pub use endpoint::Endpoint;
 pub use error::{Error, Result};
 pub use failover::Failover;
 pub use failure::{Failure, Refusal, Retry};
 pub use reference::ImageRef;
 pub use remote::RemoteManifest;
+pub use transport::Transport;
 #[cfg(unix)]
 pub use upload::Upload;

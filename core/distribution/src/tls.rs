@@ -11,7 +11,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys};
 use x509_parser::parse_x509_certificate;
 
-use super::config::read_file;
+use super::file::read_file;
 
 /// TLS settings of one host.
 #[derive(Clone, Debug, Default)]

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
+use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
-
-use crate::verifier::Verifier;
 
 /// The certificates that a client trusts.
 #[derive(Clone, Debug)]
@@ -19,25 +17,6 @@ pub enum Trust {
     Only(Authorities),
     /// Any certificate. The connection is encrypted, but the server is not authenticated.
     Insecure,
-}
-
-impl Trust {
-    /// Returns a TLS configuration that offers these ALPN protocols. It reads no file until a handshake needs one.
-    ///
-    /// To present a client certificate, set `client_auth_cert_resolver`.
-    #[must_use]
-    pub fn tls_config(self, protocols: &[&[u8]]) -> ClientConfig {
-        let provider = Arc::new(corten_base::crypto_provider());
-        let verifier = Verifier { trust: self, algorithms: provider.signature_verification_algorithms };
-        let mut config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default protocol versions")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_no_client_auth();
-        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        config
-    }
 }
 
 /// A CA bundle: certificates of CAs, or of servers themselves. Clones share them.

@@ -4,6 +4,7 @@
 //! with `CA:TRUE`, which is the default of `openssl req -x509`.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -11,15 +12,34 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use x509_parser::prelude::{GeneralName, X509Certificate};
 
 use crate::{Authorities, CertificateError, Trust, system};
 
+impl Trust {
+    /// Returns a TLS configuration that offers these ALPN protocols. It reads no file until a handshake needs one.
+    ///
+    /// To present a client certificate, set `client_auth_cert_resolver`.
+    #[must_use]
+    pub fn tls_config(self, protocols: &[&[u8]]) -> ClientConfig {
+        let provider = Arc::new(corten_base::crypto_provider());
+        let verifier = Verifier { trust: self, algorithms: provider.signature_verification_algorithms };
+        let mut config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default protocol versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_no_client_auth();
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        config
+    }
+}
+
 #[derive(Debug)]
-pub(crate) struct Verifier {
-    pub(crate) trust: Trust,
-    pub(crate) algorithms: WebPkiSupportedAlgorithms,
+struct Verifier {
+    trust: Trust,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for Verifier {

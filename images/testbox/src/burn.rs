@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::Result;
+use crate::error::Result;
 
 /// Keeps one core busy.
 pub(crate) fn cpu(seconds: u64) -> Result<u8> {

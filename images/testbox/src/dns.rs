@@ -4,7 +4,7 @@
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
-use crate::Result;
+use crate::error::Result;
 
 const A: u8 = 1;
 const AAAA: u8 = 28;

@@ -4,7 +4,8 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use crate::{Result, dns};
+use crate::dns;
+use crate::error::Result;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

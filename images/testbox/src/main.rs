@@ -7,6 +7,7 @@
 
 mod burn;
 mod dns;
+mod error;
 mod fetch;
 mod files;
 #[cfg(target_arch = "x86_64")]
@@ -17,6 +18,8 @@ mod tar;
 
 use std::process::ExitCode;
 use std::time::Duration;
+
+use crate::error::Result;
 
 const USAGE: &str = "usage: testbox COMMAND
   serve                     HTTP on $PORT (8080), TCP echo on $TCP_PORT (7000), UDP echo on $UDP_PORT (7001)
@@ -59,9 +62,6 @@ fn main() -> ExitCode {
         }
     }
 }
-
-/// Errors are printed as one line.
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 fn run(words: &[&str]) -> Result<u8> {
     match words {

@@ -3,7 +3,7 @@
 //! A second filter hands every marked call to a tracer. There is none, so the call fails with ENOSYS, unless the
 //! container's filter returns an error, which takes precedence.
 
-use crate::Result;
+use crate::error::Result;
 
 /// The third argument of a probe.
 const MARK: u32 = 0x5ecc_0a11;

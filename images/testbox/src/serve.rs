@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::{Result, files, signals};
+use crate::error::Result;
+use crate::{files, signals};
 
 /// State of `/ready`; `/ready/off` and `/ready/on` change it.
 static READY: AtomicBool = AtomicBool::new(true);

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::os::fd::{FromRawFd, IntoRawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use crate::Result;
+use crate::error::Result;
 
 /// Write end of the pipe, to which the handler writes the signal number.
 static PIPE: AtomicI32 = AtomicI32::new(-1);

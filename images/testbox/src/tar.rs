@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Component, Path, PathBuf};
 
-use crate::Result;
+use crate::error::Result;
 
 const BLOCK: usize = 512;
 /// Maximum name length in a header without a prefix.

@@ -22,8 +22,9 @@ mod plan;
 mod platform;
 pub mod remote;
 mod request;
+mod shared;
 
-pub use builder::{Builder, Config};
+pub use builder::Builder;
 pub use built::Built;
 pub use cache::{CacheEntry, CacheKind, Prune};
 pub use client::{BuildNetwork, Client, ContextRequest, Event, Outcome, PullRequest, Step, StepInstruction};
@@ -35,3 +36,4 @@ pub use platform::ARCHITECTURE;
 pub use request::{
     Confinement, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, NetworkMode, NoCache, Output, Request, Ulimit, Zstd,
 };
+pub use shared::Config;

@@ -10,6 +10,7 @@
 
 mod client;
 pub mod cni;
+mod config;
 mod container;
 mod containers;
 #[cfg(test)]
@@ -38,7 +39,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_agent::ports::{self, PortError};
-use corten_base::Clock;
 use corten_grpc::cri::{
     CgroupDriver, ImageFsInfoRequest, RuntimeConfigRequest, StatusRequest, StatusResponse, VersionRequest,
     VersionResponse,
@@ -46,6 +46,7 @@ use corten_grpc::cri::{
 use tokio::net::UnixStream;
 
 pub use client::parse_endpoint;
+pub use config::Config;
 pub use machine::Machine;
 pub use sandboxes::{purge, running_pods};
 pub use server::{CriSandboxDeps, CriSandboxes, Server, StreamTokens, in_use};
@@ -60,27 +61,6 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Overall timeout of [`open`], which also covers a runtime that accepts connections but never responds.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Configuration of the CRI client.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Socket of the runtime service.
-    pub runtime: PathBuf,
-    /// Socket of the image service, usually the same.
-    pub images: PathBuf,
-    /// Value of the owner label. Pods with another owner are ignored.
-    pub owner: String,
-    /// Root directory of container logs.
-    pub log_root: PathBuf,
-    /// Socket on which [`cni::serve`] listens.
-    pub cni_socket: PathBuf,
-    /// Path of this executable, which is also the CNI plugin.
-    pub program: PathBuf,
-    /// Log rotation: maximum file size in bytes, and maximum number of files per container.
-    pub log_limits: (u64, u64),
-    /// Clock.
-    pub clock: Clock,
-}
 
 /// A connected runtime.
 pub struct Connection {

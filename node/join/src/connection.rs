@@ -23,6 +23,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::error::SendError;
 use crate::{ClusterInfo, Error, KnownEpoch, ServerUrl, compatibility};
 
 /// The name that is verified. Only the API server has it in a certificate of the cluster's CA, so any address or
@@ -53,11 +54,6 @@ pub(crate) struct Health {
     pub(crate) lacks_quorum: bool,
     pub(crate) clock_skew: Option<Error>,
 }
-
-/// The failure of an API client's request. Omits the remedy, which every retry would repeat in the log.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", .0.message)]
-pub(crate) struct SendError(pub(crate) Error);
 
 /// A pool of connections to a cluster.
 pub(crate) struct Connection {

@@ -16,8 +16,8 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::PodInfo;
 use crate::files;
+use crate::pod::PodInfo;
 
 const VERSION: u32 = 1;
 const DESCRIPTION: &str = "pod.json";

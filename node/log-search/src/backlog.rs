@@ -13,9 +13,9 @@ use corten_log_query::{End, Line, Newest, Pattern, Query, Record};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::catalog::Pod;
 use crate::context::{self, Place, Progress};
 use crate::files::{Log, Position};
+use crate::pod::Pod;
 use crate::scan::{Scan, Sink};
 
 const MAX_THREADS: usize = 4;

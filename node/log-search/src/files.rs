@@ -13,8 +13,8 @@ use std::sync::Arc;
 use corten_base::Timestamp;
 use corten_log_query::{Line, MAX_LINE_BYTES};
 
-use crate::catalog::Pod;
 use crate::entry::STREAMS;
+use crate::pod::Pod;
 
 /// Size of one read. It fits the processor's cache, because a block is searched several times.
 pub(crate) const BLOCK_BYTES: usize = 256 << 10;

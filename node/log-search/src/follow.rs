@@ -12,12 +12,13 @@ use corten_log_query::{Context, Line, Pattern, Query, Record};
 use tokio::sync::watch;
 
 use crate::backlog::{Snapshot, unreadable};
-use crate::catalog::{Catalog, Pod};
+use crate::catalog::Catalog;
 use crate::context::{self, Place, Progress};
 use crate::entry;
 use crate::files::{BLOCK_BYTES, Log, MAX_ENTRY_BYTES, Position};
 use crate::join::{Joined, Joiner};
 use crate::notify::Notifier;
+use crate::pod::Pod;
 
 /// A batch ends with the pod at which it has read this much.
 const BATCH_BYTES: usize = 1 << 20;

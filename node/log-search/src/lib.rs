@@ -20,8 +20,10 @@ mod files;
 mod follow;
 mod join;
 mod notify;
+mod pod;
 mod scan;
 mod searcher;
 
-pub use catalog::{Catalog, PodInfo};
+pub use catalog::Catalog;
+pub use pod::PodInfo;
 pub use searcher::{Refusal, Searcher};

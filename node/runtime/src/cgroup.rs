@@ -30,7 +30,6 @@ use qos::RequestsByClass;
 use settings::{Settings, set, settings_v1, settings_v2};
 use unit::Unit;
 
-pub(crate) use qos::PODS;
 pub(crate) use settings::{format_limit, weight};
 pub use unit::cgroup_root;
 

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use corten_shim::LogLimits;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::cgroup::PODS;
+/// Name of the parent cgroup of all pods, under the root.
+pub(crate) const PODS: &str = "pods";
 
 /// Engine configuration.
 #[derive(Clone, Debug)]

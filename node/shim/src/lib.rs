@@ -6,6 +6,7 @@
 
 pub mod bundle;
 mod executable;
+mod limits;
 // The shim does not link corten-base, whose async runtime and TLS library the nested build would compile again.
 #[path = "../../../core/base/src/mountinfo.rs"]
 pub mod mountinfo;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use corten_spec::{ContainerState, Exit, Identity, Propagation, User};
 pub use executable::Executable;
+pub use limits::{LIMIT_NAMES, Limit, LogLimits};
 pub use options::{ContainerOptions, ExecOptions, PodOptions, SharedMemory, Tmpfs, WritableLayer};
 pub use overlay::mount_overlay;
 pub use paths::normalize;
@@ -190,53 +192,6 @@ pub struct CapabilitySets {
     pub inheritable: Vec<u32>,
     /// Ambient set.
     pub ambient: Vec<u32>,
-}
-
-/// Rlimit names, indexed by the kernel's resource number.
-pub const LIMIT_NAMES: [&str; 16] = [
-    "RLIMIT_CPU",
-    "RLIMIT_FSIZE",
-    "RLIMIT_DATA",
-    "RLIMIT_STACK",
-    "RLIMIT_CORE",
-    "RLIMIT_RSS",
-    "RLIMIT_NPROC",
-    "RLIMIT_NOFILE",
-    "RLIMIT_MEMLOCK",
-    "RLIMIT_AS",
-    "RLIMIT_LOCKS",
-    "RLIMIT_SIGPENDING",
-    "RLIMIT_MSGQUEUE",
-    "RLIMIT_NICE",
-    "RLIMIT_RTPRIO",
-    "RLIMIT_RTTIME",
-];
-
-/// A resource limit, as in `setrlimit(2)`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limit {
-    /// `RLIMIT_*` number.
-    pub resource: u32,
-    /// Soft limit.
-    pub soft: u64,
-    /// Hard limit.
-    pub hard: u64,
-}
-
-/// Log rotation limits of a container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogLimits {
-    /// File size in bytes at which the log is rotated.
-    pub size: u64,
-    /// Maximum number of files, including the current one.
-    pub files: u64,
-}
-
-impl Default for LogLimits {
-    /// Upstream's defaults for containerLogMaxSize and containerLogMaxFiles.
-    fn default() -> Self {
-        Self { size: 10 << 20, files: 5 }
-    }
 }
 
 /// A host device node.

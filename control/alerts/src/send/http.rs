@@ -10,10 +10,9 @@ use reqwest::redirect::Policy;
 use ring::hmac;
 use serde_json::Value;
 
-use super::SendError;
+use super::{REPEAT_INTERVAL, SendError};
 use crate::Settings;
 use crate::message::{ALERTMANAGER_TTL, Message};
-use crate::outbox::REPEAT_INTERVAL;
 use crate::target::Target;
 
 const MAX_RESPONSE_BYTES: usize = 256 << 10;

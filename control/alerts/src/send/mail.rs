@@ -36,7 +36,7 @@ pub(super) async fn send(target: &Target, mail: &Mail, message: &Message<'_>, no
     let text = message.full_text();
     let head = lettre::Message::builder()
         .from(Mailbox::new(Some("Corten".to_owned()), mail.from.clone()))
-        .message_id(Some(format!("<{}.{}@{domain}>", now.as_microsecond(), crate::short_hash(&text))))
+        .message_id(Some(format!("<{}.{}@{domain}>", now.as_microsecond(), crate::id::short_hash(&text))))
         .subject(message.title());
     let head = mail.to.iter().fold(head, |head, address| head.to(address.clone().into()));
     let content = head.singlepart(SinglePart::builder().header(ContentType::TEXT_PLAIN).body(text))?;

@@ -14,6 +14,8 @@ use crate::Settings;
 use crate::message::{Message, one_line};
 use crate::target::{Kind, Target};
 
+/// The interval of heartbeats, and of repetitions for Alertmanager.
+pub(crate) const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_ERROR_BYTES: usize = 400;
 /// How long Alertmanager shows a test.
@@ -52,7 +54,7 @@ impl Courier {
     /// Sends a test message to all targets, and a heartbeat.
     pub async fn test(&self, user: &str, now: Timestamp) -> Vec<TargetStatus> {
         let alert = |target: &Target| Alert {
-            id: crate::short_hash(&now.to_string()),
+            id: crate::id::short_hash(&now.to_string()),
             state: State::Firing,
             cause: "Test".to_owned(),
             severity: "warning".to_owned(),

@@ -11,7 +11,7 @@ use crate::files::{Destination, Layout, Root, Selection, Selector, resolve_owner
 use crate::plan::{Copy, CopySource, Source};
 use crate::{Error, Patterns, Result};
 
-/// Entries of [`crate::builder::Shared::layer_sources`], about 200 bytes each.
+/// Entries of [`crate::shared::Shared::layer_sources`], about 200 bytes each.
 const MAX_LAYER_SOURCES: usize = 4096;
 
 /// The files that one source matched.

@@ -33,10 +33,10 @@ use tokio::sync::{OnceCell, RwLock, Semaphore, SetOnce};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::builder::Shared;
 use crate::built::BuildLease;
 use crate::files::{ListMemory, Root, remove_directory};
 use crate::plan::Plan;
+use crate::shared::Shared;
 use crate::{Built, Client, Error, Event, Finding, Outcome, Request, Result, Step, cache, dockerfile};
 
 /// The state of one build.

@@ -15,9 +15,8 @@ use corten_spec::Resources;
 
 use super::settings::{MAX_SHARES, MIN_SHARES, set, shares_of_weight};
 use super::{Cgroups, Hierarchy};
+use crate::types::PODS;
 
-/// Name of the parent cgroup of all pods, under the root.
-pub(crate) const PODS: &str = "pods";
 /// Cgroup names of the QoS classes.
 const CLASSES: [&str; 3] = [GUARANTEED, BURSTABLE, BEST_EFFORT];
 const GUARANTEED: &str = "guaranteed";
