@@ -15,14 +15,13 @@ use jiff::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::json::Json;
 use crate::log::LogTail;
-use crate::object::{Decoder, Event};
+use crate::object::{Decoder, Event, Page};
 use crate::report::Report;
 use crate::snapshot::{Data, Failure, Listing, Log, Need, Snapshot, View};
 use crate::{Facts, Subject, rules};
@@ -110,6 +109,9 @@ fn finish(report: Option<Report>, gaps: &BTreeSet<Need>, snapshot: &Snapshot) ->
         Need::Get { resource, .. } | Need::List { resource, .. } => !rules::is_custom(&snapshot.resources[*resource]),
         need => matches!(need, Need::Events { .. }),
     });
+    let undecodable = snapshot.objects().filter(|object| object.is_undecodable);
+    let undecodable = Vec::from_iter(undecodable.map(|object| (object, format!("{} cannot be decoded", object.name))));
+    report.lacks_objects |= undecodable.iter().any(|(object, _)| !rules::is_custom(&object.resource));
     let cluster = String::new();
     // One line for each namespace and reason, however many resources it applies to.
     let mut lines: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
@@ -126,6 +128,9 @@ fn finish(report: Option<Report>, gaps: &BTreeSet<Need>, snapshot: &Snapshot) ->
         let reason = if failure.code == 403 { "forbidden" } else { &failure.message };
         lines.entry((namespace, reason)).or_default().insert(what);
     }
+    for (object, reason) in &undecodable {
+        lines.entry((&object.namespace, reason)).or_default().insert(&object.resource.plural);
+    }
     let omitted = lines.len().saturating_sub(MAX_INCOMPLETE);
     report.incomplete.extend(lines.into_iter().take(MAX_INCOMPLETE).map(|((namespace, reason), what)| {
         let scope =
@@ -134,6 +139,11 @@ fn finish(report: Option<Report>, gaps: &BTreeSet<Need>, snapshot: &Snapshot) ->
     }));
     report.incomplete.extend((omitted > 0).then(|| format!("{omitted} more reads failed")));
     Ok(report)
+}
+
+#[derive(Deserialize)]
+struct ErrorBody {
+    message: String,
 }
 
 struct Reader {
@@ -204,22 +214,17 @@ impl Reader {
     }
 
     async fn events(&self, namespace: &str, selector: &str) -> Result<Data, Failure> {
-        #[derive(Deserialize)]
-        struct Page {
-            metadata: Value,
-            items: Vec<Event>,
-        }
-
         let scope = if namespace.is_empty() { String::new() } else { format!("namespaces/{}/", encode(namespace)) };
         let uri = format!("/api/v1/{scope}events?fieldSelector={}", encode(selector));
         let mut events: HashMap<String, Vec<Event>> = HashMap::new();
         self.pages(&uri, JSON, |page| {
-            let page: Page = serde_json::from_str(page).map_err(failure)?;
-            self.charge(page.items.iter().map(|event| event.message.len() + 400).sum())?;
-            for event in page.items {
+            let page: Page<Event> = serde_json::from_str(page).map_err(failure)?;
+            let next = page.next_token();
+            self.charge(page.items.iter().flatten().map(|event| event.message.len() + 400).sum())?;
+            for event in page.items.into_iter().flatten() {
                 events.entry(event.involved_object.uid.clone()).or_default().push(event);
             }
-            Ok(page.metadata["continue"].as_str().filter(|token| !token.is_empty()).map(str::to_owned))
+            Ok(next)
         })
         .await?;
         for events in events.values_mut() {
@@ -317,9 +322,8 @@ impl Reader {
         if code.is_success() {
             return Ok(body);
         }
-        let status: Value = serde_json::from_str(&body).unwrap_or_default();
-        let message = if status["message"].is_string() { status["message"].text() } else { &code.to_string() };
-        Err(Failure { code: code.as_u16(), message: rules::shorten(message) })
+        let message = serde_json::from_str(&body).map_or_else(|_| code.to_string(), |status: ErrorBody| status.message);
+        Err(Failure { code: code.as_u16(), message: rules::shorten(&message) })
     }
 
     fn charge(&self, bytes: usize) -> Result<(), Failure> {

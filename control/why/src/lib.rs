@@ -8,9 +8,9 @@
 
 mod collect;
 mod facts;
-mod json;
 mod log;
 mod object;
+mod optional;
 mod report;
 mod rules;
 mod snapshot;

@@ -81,6 +81,13 @@ pub(crate) struct Snapshot {
     pub(crate) now: Timestamp,
 }
 
+impl Snapshot {
+    /// Returns the objects of all reads.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.reads.values().flat_map(|read| if let Ok(Data::Objects(all)) = read { &all.objects[..] } else { &[] })
+    }
+}
+
 /// Objects of one kind, with indexes that are built when first used.
 #[derive(Default)]
 pub(crate) struct Listing {
@@ -190,7 +197,19 @@ impl<'a> View<'a> {
         result
     }
 
+    /// Looks an object up. One that cannot be decoded is unknown, so that no rule takes its fields for empty.
     pub(crate) fn get(&self, kind: Kind<'_>, namespace: &str, name: &str) -> Lookup<'a> {
+        match self.get_any(kind, namespace, name) {
+            Lookup::Found(object) if object.is_undecodable => {
+                self.misses.set(self.misses.get() + usize::from(!self.is_optional.get()));
+                Lookup::Unknown
+            }
+            lookup => lookup,
+        }
+    }
+
+    /// Like [`Self::get`], but also finds an object that cannot be decoded.
+    pub(crate) fn get_any(&self, kind: Kind<'_>, namespace: &str, name: &str) -> Lookup<'a> {
         let Some((resource, namespace)) = self.locate(kind, namespace) else { return Lookup::Missing };
         let need = Need::Get { resource, namespace: namespace.to_owned(), name: name.to_owned() };
         if let Some(all) = self.loaded(resource, namespace).filter(|_| !self.has_read(&need)) {

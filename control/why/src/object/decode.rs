@@ -1,47 +1,41 @@
 //! Decodes the objects of one response or list, and estimates the memory that they take.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use corten_api::well_known::{ALL_PORTS_ANNOTATION, FINISHED_PODS_ANNOTATION};
 use corten_client::Resource;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value, json};
 
-use super::{LabelMap, Object, Owner, PodSummary, managed_fields, pods, values};
+use super::bodies::{self, EXPANSION, Json, part};
+use super::{LabelMap, Object, Owner, PodSummary, conditions, managed_fields, pods, values};
 
 /// The number of pods of one owner in one state that are kept in full.
 const MAX_SAMPLES: usize = 10;
 /// The number of owners of which a healthy pod is kept. It exceeds the limit of logs, so that reaching that is reported.
 const MAX_HEALTHY_SAMPLES: usize = 150;
-/// Approximate bytes in memory per byte of JSON, and per object.
-const EXPANSION: usize = 8;
+/// Approximate bytes in memory per object.
 const OBJECT_BYTES: usize = 600;
 
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
 struct RawObject<'a> {
     #[serde(borrow)]
     metadata: Metadata<'a>,
     spec: Option<&'a RawValue>,
     status: Option<&'a RawValue>,
-    provisioner: Option<&'a RawValue>,
-    volume_binding_mode: Option<&'a RawValue>,
-    endpoints: Option<&'a RawValue>,
-    ports: Option<&'a RawValue>,
-    role_ref: Option<&'a RawValue>,
-    subjects: Option<&'a RawValue>,
-    rules: Option<&'a RawValue>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Metadata<'a> {
-    name: String,
-    namespace: String,
-    uid: String,
+    #[serde(borrow)]
+    name: Cow<'a, str>,
+    #[serde(borrow)]
+    namespace: Cow<'a, str>,
+    #[serde(borrow)]
+    uid: Cow<'a, str>,
     generation: i64,
     creation_timestamp: Option<Timestamp>,
     deletion_timestamp: Option<Timestamp>,
@@ -50,18 +44,6 @@ struct Metadata<'a> {
     labels: Option<&'a RawValue>,
     owner_references: Option<&'a RawValue>,
     annotations: Option<&'a RawValue>,
-}
-
-#[derive(Deserialize)]
-struct RawSpec<'a> {
-    #[serde(borrow)]
-    spec: Option<&'a RawValue>,
-}
-
-#[derive(Deserialize)]
-struct RawStatus<'a> {
-    #[serde(borrow)]
-    conditions: Option<&'a RawValue>,
 }
 
 /// The fields of a pod that its summary needs.
@@ -73,11 +55,23 @@ struct BriefPod<'a> {
     status: Option<pods::Status<'a>>,
 }
 
+/// A page of a list.
 #[derive(Deserialize)]
-struct Page<T> {
-    #[serde(default)]
-    metadata: Value,
-    items: Option<Vec<T>>,
+pub(crate) struct Page<T> {
+    metadata: Option<PageMetadata>,
+    pub(crate) items: Option<Vec<T>>,
+}
+
+#[derive(Deserialize)]
+struct PageMetadata {
+    r#continue: Option<String>,
+}
+
+impl<T> Page<T> {
+    /// Returns the token of the next page, if there is one.
+    pub(crate) fn next_token(&self) -> Option<String> {
+        self.metadata.as_ref()?.r#continue.clone().filter(|token| !token.is_empty())
+    }
 }
 
 pub(crate) struct Decoder {
@@ -112,38 +106,38 @@ impl Decoder {
 
     /// Adds the objects of a page. Returns the token of the next page, if there is one.
     pub(crate) fn page(&mut self, json: &str) -> serde_json::Result<Option<String>> {
-        let first = self.objects.len();
-        let metadata = if self.is_for_pods() {
-            let json = &managed_fields::strip(json);
-            let page: Page<BriefPod<'_>> = serde_json::from_str(json)?;
+        let json = &managed_fields::strip(json);
+        let raw_page = || serde_json::from_str::<Page<&RawValue>>(json);
+        // Parsing is most of the time of a diagnosis, so a page of healthy pods is parsed only once.
+        if self.is_for_pods()
+            && let Ok(page) = serde_json::from_str::<Page<BriefPod<'_>>>(json)
+        {
+            let (first, next) = (self.objects.len(), page.next_token());
             let sampled = page.items.into_iter().flatten().map(|pod| self.add_pod(pod));
             let sampled = sampled.collect::<serde_json::Result<Vec<bool>>>()?;
-            // Parsing is most of the time of a diagnosis, so a page of healthy pods is parsed only once.
             if sampled.contains(&true) {
-                let all = serde_json::from_str::<Page<RawObject<'_>>>(json)?.items.unwrap_or_default();
-                for (offset, raw) in all.iter().enumerate().filter(|(offset, _)| sampled[*offset]) {
-                    self.complete_pod(first + offset, raw)?;
+                for (offset, item) in
+                    raw_page()?.items.iter().flatten().enumerate().filter(|(offset, _)| sampled[*offset])
+                {
+                    self.complete(first + offset, item.get(), &serde_json::from_str(item.get())?);
                 }
             }
-            page.metadata
-        } else {
-            let page: Page<RawObject<'_>> = serde_json::from_str(json)?;
-            page.items.into_iter().flatten().try_for_each(|raw| self.add(raw))?;
-            page.metadata
-        };
-        Ok(metadata["continue"].as_str().filter(|token| !token.is_empty()).map(str::to_owned))
+            return Ok(next);
+        }
+        let page = raw_page()?;
+        page.items.iter().flatten().try_for_each(|item| self.add(item.get()))?;
+        Ok(page.next_token())
     }
 
     pub(crate) fn one(&mut self, json: &str) -> serde_json::Result<()> {
-        self.page(&format!(r#"{{"items":[{json}]}}"#))?;
-        let spec = match (self.resource.group.as_str(), self.resource.kind.as_str()) {
-            ("", kind @ ("ConfigMap" | "Secret")) => values::summarize(&serde_json::from_str(json)?, kind == "Secret"),
-            ("metrics.k8s.io", _) => serde_json::from_str(json)?,
-            _ => return Ok(()),
-        };
-        self.bytes += spec.to_string().len() * EXPANSION;
-        if let Some(object) = self.objects.last_mut() {
-            object.spec = spec;
+        self.add(&managed_fields::strip(json))?;
+        if let Some(object) = self.objects.last_mut()
+            && let ("", kind @ ("ConfigMap" | "Secret")) = object.kind()
+        {
+            let values = values::summarize(json, kind == "Secret");
+            self.bytes += values.iter().flat_map(|values| &values.keys).map(|(key, _)| key.len() + 64).sum::<usize>();
+            object.is_undecodable = values.is_none();
+            object.body = values.map(|values| Box::new(values) as _);
         }
         Ok(())
     }
@@ -154,7 +148,7 @@ impl Decoder {
 
     /// Adds the summary of a pod. Returns whether the pod is to be kept in full.
     fn add_pod(&mut self, pod: BriefPod<'_>) -> serde_json::Result<bool> {
-        let mut object = self.object(pod.metadata)?;
+        let mut object = self.object(&pod.metadata)?;
         let state =
             pods::summarize(&mut object, pod.spec.unwrap_or_default(), &pod.status.unwrap_or_default(), self.now);
         self.bytes += (object.pod.ports.len() + object.pod.claims.len()) * 80 + object.pod.node.len();
@@ -171,34 +165,44 @@ impl Decoder {
         Ok(is_sampled)
     }
 
-    fn complete_pod(&mut self, index: usize, raw: &RawObject<'_>) -> serde_json::Result<()> {
-        self.objects[index].spec = self.value(text(raw.spec))?;
-        self.objects[index].status = self.value(text(raw.status))?;
-        Ok(())
+    /// Adds the conditions and the body to an object.
+    fn complete(&mut self, index: usize, whole: &str, raw: &RawObject<'_>) {
+        let object = &mut self.objects[index];
+        let (annotations, spec, status) = (text(raw.metadata.annotations), text(raw.spec), text(raw.status));
+        object.conditions = conditions::decode(status);
+        self.bytes += object.conditions.iter().map(|condition| condition.message.len() + 250).sum::<usize>();
+        match bodies::decode(object.kind(), &Json { whole, annotations, spec, status }, self.healthy_samples.is_some())
+        {
+            Ok(Some((body, bytes))) => {
+                object.body = Some(body);
+                self.bytes += bytes;
+            }
+            Ok(None) => {}
+            Err(_) => object.is_undecodable = true,
+        }
     }
 
-    /// Returns an object without its spec and status.
-    fn object(&mut self, metadata: Metadata<'_>) -> serde_json::Result<Object> {
-        let labels = intern(&mut self.labels, &mut self.bytes, text(metadata.labels), |json| {
-            Ok(Arc::new(serde_json::from_str::<Option<LabelMap>>(json)?.unwrap_or_default()))
-        })?;
+    /// Returns an object with only its metadata.
+    fn object(&mut self, metadata: &Metadata<'_>) -> serde_json::Result<Object> {
+        let labels = intern(&mut self.labels, &mut self.bytes, text(metadata.labels), |json| part(json).map(Arc::new))?;
         let owner = intern(&mut self.owners, &mut self.bytes, text(metadata.owner_references), |json| {
-            let all = serde_json::from_str::<Option<Vec<Owner>>>(json)?.unwrap_or_default();
+            let all: Vec<Owner> = part(json)?;
             Ok(all.iter().find(|owner| owner.controller == Some(true)).or(all.first()).cloned().map(Arc::new))
         })?;
         let object = Object {
             resource: Arc::clone(&self.resource),
-            namespace: metadata.namespace,
-            name: metadata.name,
-            uid: metadata.uid,
+            namespace: metadata.namespace.to_string(),
+            name: metadata.name.to_string(),
+            uid: metadata.uid.to_string(),
             labels,
             owner,
             generation: metadata.generation,
             created: metadata.creation_timestamp,
             deleted: metadata.deletion_timestamp,
-            finalizers: metadata.finalizers.unwrap_or_default(),
-            spec: Value::Null,
-            status: Value::Null,
+            finalizers: metadata.finalizers.clone().unwrap_or_default(),
+            conditions: Vec::new(),
+            body: None,
+            is_undecodable: false,
             pod: PodSummary::default(),
             weight: 1,
         };
@@ -206,66 +210,18 @@ impl Decoder {
         Ok(object)
     }
 
-    /// Adds an object other than a pod.
-    fn add(&mut self, raw: RawObject<'_>) -> serde_json::Result<()> {
-        let (annotations, spec, status) = (text(raw.metadata.annotations), text(raw.spec), text(raw.status));
-        let mut object = self.object(raw.metadata)?;
-        match (self.resource.group.as_str(), self.resource.kind.as_str()) {
-            ("", "Service") => {
-                (object.spec, object.status) = (self.fields(spec)?, self.fields(status)?);
-                let annotations: Value = serde_json::from_str(annotations)?;
-                object.spec["allPorts"] = (annotations[ALL_PORTS_ANNOTATION] == "true").into();
+    /// Adds one object. If only its metadata can be decoded, it is marked, and the other objects are not affected.
+    fn add(&mut self, json: &str) -> serde_json::Result<()> {
+        let raw: RawObject<'_> = serde_json::from_str(json)?;
+        if let Some(Ok(pod)) = self.is_for_pods().then(|| serde_json::from_str(json)) {
+            if !self.add_pod(pod)? {
+                return Ok(());
             }
-            ("", "Node") => {
-                object.spec = self.fields(spec)?;
-                object.status = self.fields(status)?;
-                object.spec["problems"] = self.value(annotations)?[corten_admin_api::problem::ANNOTATION].take();
-            }
-            ("apps", "ReplicaSet") => {
-                object.spec = self.fields(spec)?;
-                object.status = self.fields(status)?;
-                let annotations: Value = serde_json::from_str(annotations)?;
-                let finished = annotations[FINISHED_PODS_ANNOTATION].as_str().unwrap_or_default();
-                object.spec["finishedPods"] = finished.split_terminator(',').count().into();
-            }
-            ("networking.k8s.io", "Ingress") if self.healthy_samples.is_some() => {
-                object.spec = self.fields(spec)?;
-                object.status = self.fields(status)?;
-                object.spec["annotations"] = self.value(annotations)?;
-            }
-            ("rbac.authorization.k8s.io", _) => {
-                for (field, value) in [("roleRef", raw.role_ref), ("subjects", raw.subjects), ("rules", raw.rules)] {
-                    object.spec[field] = self.value(text(value))?;
-                }
-            }
-            ("batch", "Job") if status.contains("DeadlineExceeded") => {
-                object.spec = self.fields(spec)?;
-                object.status = self.fields(status)?;
-                let whole: Value = serde_json::from_str(spec)?;
-                object.spec["containers"] = whole["template"]["spec"]["containers"].as_array().map(Vec::len).into();
-            }
-            ("storage.k8s.io", "StorageClass") => {
-                let (provisioner, mode) =
-                    (self.value(text(raw.provisioner))?, self.value(text(raw.volume_binding_mode))?);
-                object.spec = json!({"provisioner": provisioner, "volumeBindingMode": mode});
-            }
-            ("discovery.k8s.io", "EndpointSlice") => {
-                object.spec =
-                    json!({"endpoints": self.value(text(raw.endpoints))?, "ports": self.value(text(raw.ports))?});
-            }
-            (
-                "" | "apps" | "batch" | "autoscaling" | "policy" | "networking.k8s.io" | "gateway.networking.k8s.io",
-                _,
-            ) => {
-                (object.spec, object.status) = (self.fields(spec)?, self.fields(status)?);
-            }
-            // The status of a custom resource may have any shape.
-            _ => {
-                let conditions = serde_json::from_str::<RawStatus<'_>>(status).ok().and_then(|raw| raw.conditions);
-                object.status = json!({"conditions": self.value(text(conditions))?});
-            }
+        } else {
+            let object = Object { is_undecodable: self.is_for_pods(), ..self.object(&raw.metadata)? };
+            self.objects.push(object);
         }
-        self.objects.push(object);
+        self.complete(self.objects.len() - 1, json, &raw);
         Ok(())
     }
 
@@ -279,38 +235,6 @@ impl Decoder {
         }
         (*count, *last) = (*count + 1, self.objects.len());
         true
-    }
-
-    fn value(&mut self, json: &str) -> serde_json::Result<Value> {
-        self.bytes += json.len() * EXPANSION;
-        serde_json::from_str(json)
-    }
-
-    /// Decodes a spec or status without its large fields. Of a pod template, only the labels remain.
-    fn fields(&mut self, json: &str) -> serde_json::Result<Value> {
-        #[derive(Deserialize)]
-        struct Template<'a> {
-            #[serde(borrow, default)]
-            metadata: Metadata<'a>,
-        }
-
-        let mut kept = Map::new();
-        for (name, raw) in serde_json::from_str::<Option<BTreeMap<String, &RawValue>>>(json)?.into_iter().flatten() {
-            let value = match name.as_str() {
-                "images" | "volumeClaimTemplates" => continue,
-                "jobTemplate" => {
-                    let job: RawSpec<'_> = serde_json::from_str(raw.get())?;
-                    self.fields(text(job.spec))?
-                }
-                "template" => {
-                    let template: Template<'_> = serde_json::from_str(raw.get())?;
-                    json!({"labels": self.value(text(template.metadata.labels))?})
-                }
-                _ => self.value(raw.get())?,
-            };
-            kept.insert(name, value);
-        }
-        Ok(kept.into())
     }
 }
 

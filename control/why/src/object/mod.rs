@@ -2,27 +2,31 @@
 //!
 //! Invariant: only `metadata`, `spec`, `status` and a few named fields are kept, so a Secret's values never are.
 
+mod bodies;
+mod conditions;
 mod decode;
+mod kinds;
 mod managed_fields;
 mod pods;
 mod sockets;
 mod values;
+mod workloads;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use corten_client::Resource;
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde_json::Value;
 
-use crate::json::Json;
 use crate::report::Ref;
 
-pub(crate) use decode::Decoder;
+pub(crate) use conditions::{Condition, is_negative};
+pub(crate) use decode::{Decoder, Page};
+pub(crate) use kinds::RouteReference;
 pub(crate) use pods::{PodSummary, Port, RECENT_SECONDS};
 pub(crate) use sockets::{Listeners, Sockets};
-pub(crate) use values::flaw;
+pub(crate) use values::{Flaw, Values};
 
 pub(crate) type LabelMap = BTreeMap<String, String>;
 
@@ -40,10 +44,11 @@ pub(crate) struct Object {
     /// When the grace period of its deletion ends.
     pub(crate) deleted: Option<Timestamp>,
     pub(crate) finalizers: Vec<String>,
-    /// Null for a pod that is only summarized. A kind without a spec has its top-level fields here. From their
-    /// annotations, a Service has `allPorts`, a ReplicaSet the number `finishedPods`, and an Ingress `annotations`.
-    pub(crate) spec: Value,
-    pub(crate) status: Value,
+    pub(crate) conditions: Vec<Condition>,
+    /// The other fields, which the accessors in `kinds` return.
+    body: Option<kinds::Body>,
+    /// Whether those fields do not match the type of its kind. Its state is then unknown.
+    pub(crate) is_undecodable: bool,
     pub(crate) pod: PodSummary,
     /// The number of objects that it stands for: itself, and pods in the same state that are only summarized.
     pub(crate) weight: usize,
@@ -78,22 +83,20 @@ impl Object {
         self.owner.as_ref().map_or(&self.uid, |owner| &owner.uid)
     }
 
-    /// Returns the condition of this type, or null.
-    pub(crate) fn condition(&self, name: &str) -> &Value {
-        self.status["conditions"].items().iter().find(|condition| condition["type"] == name).unwrap_or(&Value::Null)
+    /// Whether it is a pod of which only the summary is kept.
+    pub(crate) fn is_summary(&self) -> bool {
+        self.body.is_none() && self.kind() == ("", "Pod")
+    }
+
+    /// Returns the condition of this type, or an empty one.
+    pub(crate) fn condition(&self, name: &str) -> &Condition {
+        static ABSENT: LazyLock<Condition> = LazyLock::new(Condition::default);
+        self.conditions.iter().find(|condition| condition.type_ == name).unwrap_or(&ABSENT)
     }
 
     pub(crate) fn has_condition(&self, name: &str) -> bool {
-        self.condition(name)["status"] == "True"
+        self.condition(name).status == "True"
     }
-}
-
-/// Whether a condition of this type is bad when it is true.
-pub(crate) fn is_negative(condition: &str) -> bool {
-    let is_negated =
-        condition.strip_prefix("No").is_some_and(|rest| rest.trim_start_matches('t').starts_with(char::is_uppercase));
-    let endings = ["Failed", "Failure", "Degraded", "Stalled", "Error", "Problem", "PodResizePending"];
-    !is_negated && endings.iter().any(|ending| condition.ends_with(ending))
 }
 
 /// An event.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
+use corten_api::IntOrString;
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -22,7 +23,7 @@ pub(crate) struct PodSummary {
     pub(crate) address: Option<Ipv4Addr>,
     pub(crate) ports: Vec<Port>,
     /// The TCP ports to which its readiness probes connect. They are open while it is ready.
-    pub(crate) probed_ports: Vec<i64>,
+    pub(crate) probed_ports: Vec<i32>,
     /// The PersistentVolumeClaims that it uses.
     pub(crate) claims: Vec<String>,
 }
@@ -31,7 +32,7 @@ pub(crate) struct PodSummary {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Port {
     pub(crate) name: String,
-    pub(crate) container_port: i64,
+    pub(crate) container_port: i32,
     protocol: Option<String>,
 }
 
@@ -59,10 +60,12 @@ struct Container {
 }
 
 impl Container {
-    fn probed_port(&self) -> Option<i64> {
+    fn probed_port(&self) -> Option<i32> {
         let handler = self.readiness_probe.as_ref()?.handler.as_ref().filter(|handler| handler.host.is_empty())?;
-        let named = || self.ports.iter().find(|port| handler.port == port.name.as_str());
-        handler.port.as_i64().or_else(|| Some(named()?.container_port))
+        match &handler.port {
+            IntOrString::Int(number) => Some(*number),
+            IntOrString::String(name) => Some(self.ports.iter().find(|port| port.name == *name)?.container_port),
+        }
     }
 }
 
@@ -76,7 +79,7 @@ struct Probe {
 #[serde(default)]
 struct Handler {
     host: String,
-    port: serde_json::Value,
+    port: IntOrString,
 }
 
 #[derive(Default, Deserialize)]

@@ -27,21 +27,21 @@ pub(crate) struct Listeners<'a>(pub(crate) &'a [SocketAddr]);
 
 impl Listeners<'_> {
     /// Returns the ports that other pods can reach over IPv4.
-    pub(crate) fn open_ports(self) -> impl Iterator<Item = i64> {
+    pub(crate) fn open_ports(self) -> impl Iterator<Item = i32> {
         self.0.iter().filter(|socket| socket.is_ipv4() && !socket.ip().is_loopback()).map(|socket| socket.port().into())
     }
 
-    pub(crate) fn is_open(self, port: i64) -> bool {
+    pub(crate) fn is_open(self, port: i32) -> bool {
         self.open_ports().any(|open| open == port)
     }
 
     /// Whether a socket that accepts only IPv6 serves other pods on this port.
-    pub(crate) fn is_open_to_ipv6(self, port: i64) -> bool {
-        self.0.iter().any(|socket| socket.is_ipv6() && !socket.ip().is_loopback() && i64::from(socket.port()) == port)
+    pub(crate) fn is_open_to_ipv6(self, port: i32) -> bool {
+        self.0.iter().any(|socket| socket.is_ipv6() && !socket.ip().is_loopback() && i32::from(socket.port()) == port)
     }
 
     /// Returns the socket on a port, if other pods cannot reach it.
-    pub(crate) fn unreachable(self, port: i64) -> Option<SocketAddr> {
-        self.0.iter().copied().find(|socket| i64::from(socket.port()) == port).filter(|_| !self.is_open(port))
+    pub(crate) fn unreachable(self, port: i32) -> Option<SocketAddr> {
+        self.0.iter().copied().find(|socket| i32::from(socket.port()) == port).filter(|_| !self.is_open(port))
     }
 }

@@ -2,55 +2,111 @@
 //!
 //! Invariant: no part of a value is kept, or quoted in an error.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value, json};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
-use crate::json::Json;
+use super::LabelMap;
+use crate::optional::OrEmpty;
 
-/// Returns `keys`, with a flaw or null for each, and `modified`, the last write by an owner of its data.
-pub(super) fn summarize(object: &Value, is_secret: bool) -> Value {
-    let entries = ["data", "binaryData"].into_iter().filter_map(|field| object[field].as_object()).flatten();
+pub(crate) struct Values {
+    pub(crate) keys: BTreeMap<String, Option<Flaw>>,
+    /// The last write by an owner of its data.
+    pub(crate) modified: Option<Timestamp>,
+}
+
+/// What is unusual about a value. It is displayed as a predicate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flaw {
+    WholeFile,
+    Newline,
+    Space,
+    Quotes,
+    Reference,
+    DoubleEncoding,
+}
+
+impl fmt::Display for Flaw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::WholeFile => "is a whole file of variables",
+            Self::Newline => "ends with a newline",
+            Self::Space => "begins or ends with a space",
+            Self::Quotes => "includes its quotes",
+            Self::Reference => "has a reference to a variable, which is not expanded there",
+            Self::DoubleEncoding => "seems to be base64-encoded twice",
+        })
+    }
+}
+
+/// The fields that ConfigMaps and Secrets share.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Source {
+    metadata: Metadata,
+    data: Option<LabelMap>,
+    binary_data: Option<LabelMap>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    managed_fields: Option<Vec<Write>>,
+}
+
+#[derive(Deserialize)]
+struct Write {
+    time: Option<Timestamp>,
+    #[serde(default, rename = "fieldsV1")]
+    fields: BTreeMap<String, IgnoredAny>,
+}
+
+/// Returns `None` if the object cannot be decoded.
+pub(super) fn summarize(json: &str, is_secret: bool) -> Option<Values> {
+    let Source { metadata, data, binary_data } = serde_json::from_str(json).ok()?;
     let flaw_of = |value: &str| match is_secret {
-        true => {
-            decode(value).and_then(|text| flaw(&text).or_else(|| reference(&text)).or_else(|| double_encoding(&text)))
-        }
-        false => flaw(value).or_else(|| reference(value)),
+        true => decode(value)
+            .and_then(|text| Flaw::of(&text).or_else(|| reference(&text)).or_else(|| double_encoding(&text))),
+        false => Flaw::of(value).or_else(|| reference(value)),
     };
-    let keys: Map<String, Value> = entries.map(|(key, value)| (key.clone(), flaw_of(value.text()).into())).collect();
-    let owns_data =
-        |entry: &&Value| ["f:data", "f:stringData"].iter().any(|field| entry["fieldsV1"][field].is_object());
-    let writes = object["metadata"]["managedFields"].items().iter().filter(owns_data);
-    json!({"keys": keys, "modified": writes.filter_map(|entry| entry["time"].time()).max()})
+    let keys = data.into_iter().chain(binary_data).flatten().map(|(key, value)| (key, flaw_of(&value))).collect();
+    let owns_data = |write: &&Write| ["f:data", "f:stringData"].iter().any(|field| write.fields.contains_key(*field));
+    let writes = metadata.managed_fields.or_empty().iter().filter(owns_data);
+    Some(Values { keys, modified: writes.filter_map(|write| write.time).max() })
 }
 
-/// Returns what is unusual about the value of a variable, as a predicate.
-pub(crate) fn flaw(value: &str) -> Option<&'static str> {
-    let is_assignment = |line: &str| {
-        let is_name = |name: &str| name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
-        line.split_once('=').is_some_and(|(name, rest)| is_name(name) && !rest.trim_matches('=').is_empty())
-    };
-    let is_quoted = |quote| value.strip_prefix(quote).is_some_and(|rest: &str| rest.ends_with(quote));
-    Some(match () {
-        () if value.contains('\n') && value.lines().any(is_assignment) => "is a whole file of variables",
-        () if value.trim_end().contains('\n') => return None,
-        () if value.ends_with(['\n', '\r']) => "ends with a newline",
-        () if value.trim() != value => "begins or ends with a space",
-        () if is_quoted('"') || is_quoted('\'') => "includes its quotes",
-        () => return None,
-    })
+impl Flaw {
+    /// Returns what is unusual about the value of a variable.
+    pub(crate) fn of(value: &str) -> Option<Self> {
+        let is_assignment = |line: &str| {
+            let is_name = |name: &str| name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
+            line.split_once('=').is_some_and(|(name, rest)| is_name(name) && !rest.trim_matches('=').is_empty())
+        };
+        let is_quoted = |quote| value.strip_prefix(quote).is_some_and(|rest: &str| rest.ends_with(quote));
+        Some(match () {
+            () if value.contains('\n') && value.lines().any(is_assignment) => Self::WholeFile,
+            () if value.trim_end().contains('\n') => return None,
+            () if value.ends_with(['\n', '\r']) => Self::Newline,
+            () if value.trim() != value => Self::Space,
+            () if is_quoted('"') || is_quoted('\'') => Self::Quotes,
+            () => return None,
+        })
+    }
 }
 
-fn reference(value: &str) -> Option<&'static str> {
+fn reference(value: &str) -> Option<Flaw> {
     let mut names = value.split('$').skip(1).filter_map(|rest| rest.strip_prefix(['(', '{']));
-    names
-        .any(|name| name.starts_with(|c: char| c.is_ascii_uppercase()))
-        .then_some("has a reference to a variable, which is not expanded there")
+    names.any(|name| name.starts_with(|c: char| c.is_ascii_uppercase())).then_some(Flaw::Reference)
 }
 
-fn double_encoding(value: &str) -> Option<&'static str> {
+fn double_encoding(value: &str) -> Option<Flaw> {
     let is_text = |text: String| text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n'));
-    (value.len() >= 8 && decode(value).is_some_and(is_text)).then_some("seems to be base64-encoded twice")
+    (value.len() >= 8 && decode(value).is_some_and(is_text)).then_some(Flaw::DoubleEncoding)
 }
 
 fn decode(value: &str) -> Option<String> {

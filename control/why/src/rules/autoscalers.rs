@@ -3,8 +3,8 @@
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
 use super::{Context, POD, SETTLE_SECONDS};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::Lookup;
 
@@ -13,15 +13,15 @@ const METRICS_SECONDS: i64 = 120;
 
 pub(super) fn examine<'a>(cx: &Context<'a>, autoscaler: &'a Object) -> Diagnosis {
     let (able, active) = (autoscaler.condition("AbleToScale"), autoscaler.condition("ScalingActive"));
-    let lacks_target = able["reason"] == "FailedGetScale";
-    let is_inactive = active["status"] == "False" && active["reason"] != "ScalingDisabled";
+    let lacks_target = able.reason == "FailedGetScale";
+    let is_inactive = active.status == "False" && active.reason != "ScalingDisabled";
     let edit = kubectl(autoscaler, format!("edit hpa/{}", word(&autoscaler.name)));
     if !lacks_target && !is_inactive {
         return cx.is_targeted.then(|| limited(autoscaler)).flatten().map(Diagnosis::from).unwrap_or_default();
     }
-    let reference = &autoscaler.spec["scaleTargetRef"];
-    let (kind, name) = (reference["kind"].text(), reference["name"].text());
-    let group = reference["apiVersion"].text().split_once('/').map_or("", |(group, _)| group);
+    let reference = &autoscaler.as_autoscaler().spec.scale_target_ref;
+    let (kind, name) = (reference.kind.as_str(), reference.name.as_str());
+    let group = reference.api_version.or_empty().split_once('/').map_or("", |(group, _)| group);
     let target = cx.get((group, kind), &autoscaler.namespace, name);
     // While scaling is not active, the controller leaves `AbleToScale` as it was.
     if lacks_target && !(matches!(target, Lookup::Found(_)) && is_inactive) {
@@ -33,7 +33,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, autoscaler: &'a Object) -> Diagnosis
         let finding = Finding::new(Cause::ScaleTargetMissing, autoscaler, summary).with_condition(able);
         return finding.next(format!("Correct scaleTargetRef: {edit}.")).into();
     }
-    if active["reason"] == "AmbiguousSelector" {
+    if active.reason == "AmbiguousSelector" {
         return Finding::new(
             Cause::ConditionFailed,
             autoscaler,
@@ -44,8 +44,8 @@ pub(super) fn examine<'a>(cx: &Context<'a>, autoscaler: &'a Object) -> Diagnosis
         .into();
     }
     let finding = |summary: String| Finding::new(Cause::MetricsUnavailable, autoscaler, summary).with_condition(active);
-    if let Some(resource) = text::between(active["message"].text(), "missing request for ", " ") {
-        let pod = text::between(active["message"].text(), " of Pod ", " ").unwrap_or_default();
+    if let Some(resource) = text::between(&active.message, "missing request for ", " ") {
+        let pod = text::between(&active.message, " of Pod ", " ").unwrap_or_default();
         let owner = cx.optionally(|| cx.get(POD, &autoscaler.namespace, pod)).found().and_then(text::template);
         if let Some(other) = owner.filter(|owner| group == "apps" && !owner.ends_with(&format!("/{name}"))) {
             return finding(format!(
@@ -64,8 +64,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, autoscaler: &'a Object) -> Diagnosis
     if pods.has_errors() {
         return pods;
     }
-    if active["reason"] == "FailedGetResourceMetric" && cx.since(active["lastTransitionTime"].time()) < METRICS_SECONDS
-    {
+    if active.reason == "FailedGetResourceMetric" && cx.since(active.last_transition_time) < METRICS_SECONDS {
         return Diagnosis::progressing();
     }
     finding("The autoscaler cannot read its metrics, so it does not scale.".to_owned())
@@ -78,19 +77,19 @@ fn limited(autoscaler: &Object) -> Option<Finding> {
     let active = autoscaler.condition("ScalingActive");
     let limited = autoscaler.condition("ScalingLimited");
     let (summary, step) = match () {
-        () if active["reason"] == "ScalingDisabled" => {
+        () if active.reason == "ScalingDisabled" => {
             ("The target has 0 replicas, which turns the autoscaler off.", "Scale the target to 1.".to_owned())
         }
-        () if limited["status"] != "True" || limited["reason"] != "TooManyReplicas" => return None,
-        () if active["message"].text().contains("memory") => (
+        () if limited.status != "True" || limited.reason != "TooManyReplicas" => return None,
+        () if active.message.contains("memory") => (
             "It stays at maxReplicas, because each pod's memory use is above the target. More pods rarely lower that.",
             text::edit_object(autoscaler, "Raise the memory request above the idle use, or scale on another metric"),
         ),
         () => ("The load needs more pods than maxReplicas.", text::edit_object(autoscaler, "Raise it, or the target")),
     };
-    let usage = autoscaler.status["currentMetrics"].items().iter().filter_map(|metric| {
-        let percent = metric["resource"]["current"]["averageUtilization"].as_i64()?;
-        Some(format!("{} use is {percent}% of the request", metric["resource"]["name"].text()))
+    let usage = autoscaler.as_autoscaler().status.current_metrics.or_empty().iter().filter_map(|metric| {
+        let resource = metric.resource.as_ref()?;
+        Some(format!("{} use is {}% of the request", resource.name, resource.current.average_utilization?))
     });
     let finding = Finding::new(Cause::ConditionFailed, autoscaler, summary).warning().next(step);
     Some(finding.with_condition(active).with_condition(limited).with(Source::Status, text::list(usage)))

@@ -3,34 +3,33 @@
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, SETTLE_SECONDS, conditions};
-use crate::json::Json;
 use crate::object::Object;
 use crate::report::{Cause, Finding, Source};
 
 pub(super) fn examine(cx: &Context<'_>, budget: &Object) -> Diagnosis {
-    let count = |field: &str| budget.status[field].int_or(0);
-    if count("disruptionsAllowed") > 0 {
+    let status = &budget.as_budget().status;
+    if status.disruptions_allowed > Some(0) {
         return Diagnosis::default();
     }
     let allowed = budget.condition("DisruptionAllowed");
-    if allowed["reason"] == "SyncFailed" {
+    if allowed.reason == "SyncFailed" {
         return conditions::finding(budget, allowed).into();
     }
-    if count("observedGeneration") < budget.generation || cx.since(budget.created) < SETTLE_SECONDS {
+    if status.observed_generation.unwrap_or(0) < budget.generation || cx.since(budget.created) < SETTLE_SECONDS {
         return Diagnosis::progressing();
     }
     let edit = kubectl(budget, format!("edit {}", text::name(budget)));
-    let expected = count("expectedPods");
-    let desired = count("desiredHealthy");
+    let expected = status.expected_pods.unwrap_or(0);
+    let desired = status.desired_healthy.unwrap_or(0);
     let blocked = |reason: &str| {
         Finding::new(Cause::EvictionBlocked, budget, format!("The budget blocks evictions and drains: {reason}.")).with(
             Source::Status,
-            format!("{} of {expected} pods are ready; it requires {desired}", count("currentHealthy")),
+            format!("{} of {expected} pods are ready; it requires {desired}", status.current_healthy.unwrap_or(0)),
         )
     };
     let finding = match expected {
         0 => Finding::new(Cause::NoMatchingPods, budget, "The budget's selector matches no pod of a workload.")
-            .with(Source::Spec, format!("selector: {}", budget.spec["selector"]))
+            .with(Source::Spec, format!("selector: {}", text::json(&budget.as_budget().spec.selector)))
             .next(format!("Correct the selector: {edit}.")),
         _ if desired >= expected => {
             blocked("it requires all of its pods").next(format!("Add replicas, or use maxUnavailable: 1: {edit}."))

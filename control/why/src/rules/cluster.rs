@@ -8,7 +8,6 @@ use jiff::Timestamp;
 
 use super::{Context, NODE, nodes, text};
 use crate::facts::{Facts, Server, ServerFault};
-use crate::json::Json;
 use crate::report::{Cause, Finding, Item, Ref, Report, Source, State};
 use crate::snapshot::Lookup;
 
@@ -208,7 +207,7 @@ fn single_images(facts: &Facts) -> Option<Finding> {
 fn versions(cx: &Context<'_>) -> Option<Finding> {
     let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in cx.list(NODE, "")? {
-        if let Some(version) = node.status["nodeInfo"]["containerRuntimeVersion"].text().strip_prefix("corten://") {
+        if let Some(version) = node.as_node().status.node_info.container_runtime_version.strip_prefix("corten://") {
             nodes.entry(version).or_default().push(&node.name);
         }
     }

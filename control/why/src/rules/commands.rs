@@ -3,8 +3,8 @@
 use super::containers::Container;
 use super::mounts::{self, Mount};
 use super::{text, variables};
-use crate::json::Json;
 use crate::log::has_any;
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding};
 
 pub(super) const CONVERT_LINE_ENDINGS: &str =
@@ -43,7 +43,7 @@ pub(super) fn start_failure(container: Container<'_>, message: &str) -> Finding 
     if !lower.contains("exec") || !has_any(&lower, &problems) {
         return container.finding(Cause::StartFailed, "cannot be started").next(edit("Correct what the message names"));
     }
-    let command = container.spec["command"][0].as_str();
+    let command = container.spec.command.or_empty().first().map(String::as_str);
     let program = command.or_else(|| text::between(message, "\"", "\"")).unwrap_or_default();
     let (problem, step) = match hint {
         "" => from_message(container, program, &lower),
@@ -67,7 +67,7 @@ fn advice(container: Container<'_>, program: &str, hint: &str) -> String {
 /// Returns the problem and the next step where the runtime gives no hint.
 fn from_message(container: Container<'_>, program: &str, message: &str) -> (&'static str, String) {
     let edit = |change: &str| text::edit(container.pod, change);
-    let is_argument = container.spec["command"].items().is_empty() && container.spec["args"][0] == program;
+    let is_argument = container.spec.command.or_empty().is_empty() && container.command_line().next() == Some(program);
     match () {
         () if message.contains("exec format") => {
             ("it is for another platform, or a script without a #! line", REBUILD_FOR_NODE.to_owned())

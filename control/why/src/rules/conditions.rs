@@ -1,12 +1,9 @@
 //! Custom resources and other kinds without a rule of their own: what they own, and their conventional conditions.
 
-use serde_json::Value;
-
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, JOB, STUCK_SECONDS, scope};
-use crate::json::Json;
-use crate::object::{Object, RECENT_SECONDS, is_negative};
+use crate::object::{Condition, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};
 
 /// Conditions that are bad unless they are true.
@@ -14,13 +11,13 @@ pub(super) const POSITIVE: [&str; 8] =
     ["Ready", "Available", "Healthy", "Synced", "Accepted", "Programmed", "Established", "Succeeded"];
 
 pub(super) fn examine<'a>(cx: &Context<'a>, object: &'a Object) -> Diagnosis {
-    let conditions = object.status["conditions"].items();
-    let is_one_of = |condition: &Value, types: &[&str]| types.contains(&condition["type"].text());
-    let is_bad = |condition: &&Value| {
-        is_one_of(condition, &POSITIVE) && condition["status"] != "True"
-            || is_negative(condition["type"].text()) && condition["status"] == "True"
+    let conditions = &object.conditions;
+    let is_one_of = |condition: &Condition, types: &[&str]| types.contains(&condition.type_.as_str());
+    let is_bad = |condition: &&Condition| {
+        is_one_of(condition, &POSITIVE) && condition.status != "True"
+            || is_negative(&condition.type_) && condition.status == "True"
     };
-    let bad: Vec<&Value> = conditions.iter().filter(is_bad).collect();
+    let bad: Vec<&Condition> = conditions.iter().filter(is_bad).collect();
     // An owner that reports itself as well has got over its failed Jobs and pods.
     let is_well = bad.is_empty() && conditions.iter().any(|condition| is_one_of(condition, &POSITIVE));
     let is_history = |dependent: &Object| {
@@ -32,14 +29,14 @@ pub(super) fn examine<'a>(cx: &Context<'a>, object: &'a Object) -> Diagnosis {
     if diagnosis.has_errors() {
         return diagnosis.map(|finding| finding.with_condition(first));
     }
-    let age = cx.since(first["lastTransitionTime"].time().or(object.created));
-    let is_outdated = first["observedGeneration"].as_i64().is_some_and(|observed| observed < object.generation);
+    let age = cx.since(first.last_transition_time.or(object.created));
+    let is_outdated = first.observed_generation.is_some_and(|observed| observed < object.generation);
     let is_working = diagnosis.is_progressing
         || is_outdated
-        || first["status"] == "Unknown"
+        || first.status == "Unknown"
         || object.has_condition("Reconciling")
         || object.has_condition("Progressing");
-    let is_definite = !is_outdated && bad.iter().any(|condition| is_negative(condition["type"].text()));
+    let is_definite = !is_outdated && bad.iter().any(|condition| is_negative(&condition.type_));
     if !is_definite && age < if is_working { RECENT_SECONDS } else { STUCK_SECONDS } {
         diagnosis.is_progressing = true;
         return diagnosis;
@@ -49,15 +46,10 @@ pub(super) fn examine<'a>(cx: &Context<'a>, object: &'a Object) -> Diagnosis {
 }
 
 /// Reports a bad condition as it is.
-pub(super) fn finding(object: &Object, condition: &Value) -> Finding {
+pub(super) fn finding(object: &Object, condition: &Condition) -> Finding {
     let reason =
-        Some(condition["reason"].text()).filter(|reason| !reason.is_empty()).map(|reason| format!(": {reason}"));
-    let summary = format!(
-        "Condition {} is {}{}.",
-        condition["type"].text(),
-        condition["status"].text(),
-        reason.unwrap_or_default()
-    );
+        Some(condition.reason.as_str()).filter(|reason| !reason.is_empty()).map(|reason| format!(": {reason}"));
+    let summary = format!("Condition {} is {}{}.", condition.type_, condition.status, reason.unwrap_or_default());
     let describe = kubectl(object, format!("describe {}", text::name(object)));
     Finding::new(Cause::ConditionFailed, object, summary)
         .with_condition(condition)

@@ -59,7 +59,7 @@ const BEFORE_HOST: [&str; 18] = [
 
 pub(super) struct FailedConnection {
     pub(super) host: String,
-    pub(super) port: Option<i64>,
+    pub(super) port: Option<i32>,
     /// Whether the name did not resolve.
     pub(super) is_lookup: bool,
 }
@@ -83,7 +83,7 @@ impl FailedConnection {
             Some((host, port)) => (host, Some(port)),
             None => (word, [" port ", "port="].iter().find_map(|mark| after(mark)?.parse().ok())),
         };
-        (host.len() <= 253).then(|| Self { host: host.to_owned(), port: port.map(i64::from), is_lookup })
+        (host.len() <= 253).then(|| Self { host: host.to_owned(), port: port.map(i32::from), is_lookup })
     }
 
     /// Parses a variable that names another pod's server, as a URL or as a host.
@@ -98,7 +98,7 @@ impl FailedConnection {
             && host.starts_with(|c: char| c.is_ascii_lowercase())
             && host != "localhost"
             && host.len() <= 253)
-            .then(|| Self { host: host.to_owned(), port: port.map(i64::from), is_lookup: false })
+            .then(|| Self { host: host.to_owned(), port: port.map(i32::from), is_lookup: false })
     }
 
     /// Parses the condition of a loop such as `until nc -z db 5432; do sleep 1; done`.
@@ -115,7 +115,7 @@ impl FailedConnection {
             None => (address, arguments.find(|word| *word != "-p").and_then(|word| word.parse().ok())),
         };
         let is_lookup = has_any(mark, &["nslookup", "getent"]);
-        Some(Self { host: host.to_ascii_lowercase(), port: port.map(i64::from), is_lookup })
+        Some(Self { host: host.to_ascii_lowercase(), port: port.map(i32::from), is_lookup })
     }
 }
 

@@ -1,13 +1,16 @@
 //! Containers that cannot start, exit or are killed.
 
-use serde_json::Value;
+use std::sync::LazyLock;
+
+use corten_api::api::core::v1::{self as core, ContainerStateTerminated as Exit, ContainerStatus};
+use jiff::Timestamp;
 
 use super::commands::start_failure;
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, STUCK_SECONDS, images, log_causes, logged_errors, ports, probes, references};
-use crate::json::Json;
 use crate::object::{Object, RECENT_SECONDS};
+use crate::optional::{OrEmpty, amount, time};
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::Log;
 
@@ -22,53 +25,77 @@ const MIN_MEMORY_BYTES: i64 = 256 << 10;
 pub(super) struct Container<'a> {
     pub(super) pod: &'a Object,
     pub(super) name: &'a str,
-    pub(super) spec: &'a Value,
-    pub(super) status: &'a Value,
+    pub(super) spec: &'a core::Container,
+    pub(super) status: &'a ContainerStatus,
     /// Whether it must complete before the others start. A sidecar need not.
     pub(super) is_init: bool,
 }
 
 impl<'a> Container<'a> {
     pub(super) fn all(pod: &'a Object) -> impl Iterator<Item = Self> {
-        let lists = [("initContainers", "initContainerStatuses"), ("containers", "containerStatuses")];
-        lists.into_iter().flat_map(move |(specs, statuses)| {
-            pod.spec[specs].items().iter().map(move |spec| {
-                let status = pod.status[statuses].items().iter().find(|status| status["name"] == spec["name"]);
-                let is_init = specs == "initContainers" && spec["restartPolicy"] != "Always";
-                Self { pod, name: spec["name"].text(), spec, status: status.unwrap_or(&Value::Null), is_init }
+        static UNREPORTED: LazyLock<ContainerStatus> = LazyLock::new(ContainerStatus::default);
+        let (spec, status) = (&pod.as_pod().spec, &pod.as_pod().status);
+        let init = (spec.init_containers.or_empty(), &status.init_container_statuses, true);
+        let lists = [init, (&spec.containers, &status.container_statuses, false)];
+        lists.into_iter().flat_map(move |(specs, statuses, is_init)| {
+            specs.iter().map(move |spec| {
+                let status = statuses.iter().flatten().find(|status| status.name == spec.name).unwrap_or(&UNREPORTED);
+                let is_init = is_init && spec.restart_policy.or_empty() != "Always";
+                Self { pod, name: &spec.name, spec, status, is_init }
             })
         })
     }
 
     /// Returns `command` and `args`.
     pub(super) fn command_line(self) -> impl Iterator<Item = &'a str> {
-        self.spec["command"].items().iter().chain(self.spec["args"].items()).map(Json::text)
+        self.spec.command.or_empty().iter().chain(self.spec.args.or_empty()).map(String::as_str)
+    }
+
+    pub(super) fn env(self) -> &'a [core::EnvVar] {
+        self.spec.env.or_empty()
+    }
+
+    /// Returns the limit of a resource as it is written.
+    pub(super) fn limit(self, resource: &str) -> Option<&'a str> {
+        amount(&self.spec.resources.or_empty().limits, resource)
+    }
+
+    pub(super) fn is_sidecar(&self) -> bool {
+        self.spec.restart_policy.or_empty() == "Always"
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.status["state"]["running"].is_object()
+        self.status.state.or_empty().running.is_some()
+    }
+
+    /// Returns its exit, if it has not been restarted since.
+    pub(super) fn exit(self) -> Option<&'a Exit> {
+        self.status.state.or_empty().terminated.as_ref()
     }
 
     pub(super) fn has_run(&self) -> bool {
-        self.is_running() || self.status["state"]["terminated"].is_object() || self.status["restartCount"].int_or(0) > 0
+        self.is_running() || self.exit().is_some() || self.status.restart_count > 0
+    }
+
+    /// Returns when it started, if it runs.
+    pub(super) fn started(&self) -> Option<Timestamp> {
+        time(&self.status.state.or_empty().running.as_ref()?.started_at)
     }
 
     pub(super) fn running_seconds(&self, cx: &Context<'_>) -> i64 {
-        cx.since(self.status["state"]["running"]["startedAt"].time())
+        cx.since(self.started())
     }
 
     /// Whether another container of the pod runs at the same time.
     pub(super) fn has_siblings(&self) -> bool {
-        let is_concurrent = |other: &Self| other.spec["restartPolicy"] == "Always" || !self.is_init && !other.is_init;
+        let is_concurrent = |other: &Self| other.is_sidecar() || !self.is_init && !other.is_init;
         Self::all(self.pod).any(|other| other.name != self.name && is_concurrent(&other))
     }
 
     pub(super) fn user(&self) -> Option<i64> {
-        let configured = |spec: &Value| spec["securityContext"]["runAsUser"].as_i64();
-        self.status["user"]["linux"]["uid"]
-            .as_i64()
-            .or_else(|| configured(self.spec))
-            .or_else(|| configured(&self.pod.spec))
+        let actual = self.status.user.as_ref().and_then(|user| Some(user.linux.as_ref()?.uid));
+        let of_pod = self.pod.as_pod().spec.security_context.or_empty().run_as_user;
+        actual.or(self.spec.security_context.or_empty().run_as_user).or(of_pod)
     }
 
     /// Creates a finding whose summary begins with the container.
@@ -88,13 +115,13 @@ impl<'a> Container<'a> {
     }
 
     fn restart_policy(&self) -> &str {
-        self.spec["restartPolicy"].as_str().or(self.pod.spec["restartPolicy"].as_str()).unwrap_or("Always")
+        self.spec.restart_policy.as_deref().or(self.pod.as_pod().spec.restart_policy.as_deref()).unwrap_or("Always")
     }
 }
 
 pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
     // Sidecars are stopped when the pod ends, and their exit codes do not count.
-    let counts = |container: &Container<'_>| !pod.pod.is_finished || container.spec["restartPolicy"] != "Always";
+    let counts = |container: &Container<'_>| !pod.pod.is_finished || !container.is_sidecar();
     let mut diagnosis = Diagnosis::default();
     for container in Container::all(pod).filter(counts) {
         let Some(finding) = examine_one(cx, container) else {
@@ -119,7 +146,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
 /// Explains a stuck init container that listens on a port, if the socket cannot be another program's.
 fn init_server(cx: &Context<'_>, container: Container<'_>, finding: &Finding) -> Option<Finding> {
     let pod = container.pod;
-    if container.has_siblings() || pod.spec["hostNetwork"] == true {
+    if container.has_siblings() || pod.uses_host_network() {
         return None;
     }
     let listeners = cx.listeners(pod, "TCP").filter(|listeners| !listeners.0.is_empty())?;
@@ -131,7 +158,7 @@ fn init_server(cx: &Context<'_>, container: Container<'_>, finding: &Finding) ->
 /// Reports a memory limit so small that it must have the wrong unit. It makes the sandbox or the start fail.
 pub(super) fn tiny_memory_limit(pod: &Object) -> Option<Finding> {
     Container::all(pod).find_map(|container| {
-        let limit = container.spec["resources"]["limits"]["memory"].as_str()?;
+        let limit = container.limit("memory")?;
         (1..MIN_MEMORY_BYTES).contains(&limit.parse::<corten_api::quantity::Quantity>().ok()?.units()).then(|| {
             container
                 .finding(
@@ -145,23 +172,24 @@ pub(super) fn tiny_memory_limit(pod: &Object) -> Option<Finding> {
 }
 
 fn examine_one(cx: &Context<'_>, container: Container<'_>) -> Option<Finding> {
-    let (state, last) = (&container.status["state"], &container.status["lastState"]["terminated"]);
+    let last = container.status.last_state.or_empty().terminated.as_ref();
     if container.is_running() {
         return running(cx, container, last);
     }
-    if state["terminated"].is_object() {
+    if let Some(exit) = container.exit() {
         let is_done = container.is_init || container.restart_policy() != "Always";
-        let is_first = container.status["restartCount"].int_or(0) == 0;
-        let is_fine = state["terminated"]["exitCode"] == 0 && (is_done || is_first);
-        let is_resuming = is_lost(&state["terminated"]) && !container.pod.pod.is_finished;
-        return (!is_fine && !is_resuming).then(|| exited(cx, container, &state["terminated"], false));
+        let is_fine = exit.exit_code == 0 && (is_done || container.status.restart_count == 0);
+        let is_resuming = is_lost(exit) && !container.pod.pod.is_finished;
+        return (!is_fine && !is_resuming).then(|| exited(cx, container, exit, false));
     }
-    let (reason, message) = (state["waiting"]["reason"].text(), state["waiting"]["message"].text());
+    let waiting = container.status.state.or_empty().waiting.or_empty();
+    let (reason, message) = (waiting.reason.or_empty(), waiting.message.or_empty());
     let finding = match reason {
         "" | "ContainerCreating" | "PodInitializing" => return None,
-        "CrashLoopBackOff" if is_lost(last) => return None,
         "PostStartHookError" => return Some(hook_failure(container).with(Source::Log, message)),
-        "CrashLoopBackOff" if last.is_object() => return Some(exited(cx, container, last, true)),
+        "CrashLoopBackOff" if let Some(last) = last => {
+            return (!is_lost(last)).then(|| exited(cx, container, last, true));
+        }
         _ if reason.contains("Image") => {
             // The summary names the image, which the beginning of the message repeats.
             let detail = message.split_once("failed to resolve reference: ").map_or(message, |(_, detail)| detail);
@@ -182,15 +210,15 @@ fn examine_one(cx: &Context<'_>, container: Container<'_>) -> Option<Finding> {
     Some(finding.with(Source::Status, format!("{reason}: {message}")))
 }
 
-fn running(cx: &Context<'_>, container: Container<'_>, last: &Value) -> Option<Finding> {
+fn running(cx: &Context<'_>, container: Container<'_>, last: Option<&Exit>) -> Option<Finding> {
     let seconds = container.running_seconds(cx);
-    let is_recent = last.is_object() && cx.since(last["finishedAt"].time()) < RECENT_SECONDS;
+    let recent = last.filter(|last| cx.since(time(&last.finished_at)) < RECENT_SECONDS);
+    let sandbox_created = container.pod.condition("PodReadyToStartContainers").last_transition_time;
+    let is_crash = |last: &Exit| !is_lost(last) && sandbox_created < time(&last.finished_at);
     // Between two crashes a container runs. It has recovered once it clearly outlives its previous run.
-    let is_repeated = container.status["restartCount"].int_or(0) >= 2 && run_seconds(last) < RECENT_SECONDS;
-    let sandbox_created = container.pod.condition("PodReadyToStartContainers")["lastTransitionTime"].time();
-    let is_crash = !is_lost(last) && sandbox_created < last["finishedAt"].time();
-    let has_outlived = seconds > 2 * run_seconds(last) + 5;
-    if is_recent && is_repeated && is_crash && !has_outlived {
+    let is_repeated = |last: &Exit| container.status.restart_count >= 2 && run_seconds(last) < RECENT_SECONDS;
+    let has_outlived = |last: &Exit| seconds > 2 * run_seconds(last) + 5;
+    if let Some(last) = recent.filter(|last| is_repeated(last) && is_crash(last) && !has_outlived(last)) {
         return Some(exited(cx, container, last, true));
     }
     if container.is_init && seconds >= STUCK_SECONDS {
@@ -200,29 +228,29 @@ fn running(cx: &Context<'_>, container: Container<'_>, last: &Value) -> Option<F
         return Some(container.with_log(finding.next(step), false));
     }
     // A failed start that has been overcome, such as one before the database was up, says nothing about now.
-    let is_overcome = has_outlived || container.status["ready"] == true;
-    let has_failed = is_crash && (run_seconds(last) >= STARTED_SECONDS || !is_overcome);
-    let is_notable = is_recent && (last["reason"] == "OOMKilled" || cx.is_targeted && has_failed);
-    let restart = || is_notable.then(|| exited(cx, container, last, true).warning());
+    let is_overcome = |last: &Exit| has_outlived(last) || container.status.ready;
+    let has_failed = |last: &Exit| is_crash(last) && (run_seconds(last) >= STARTED_SECONDS || !is_overcome(last));
+    let notable = recent.filter(|last| last.reason.or_empty() == "OOMKilled" || cx.is_targeted && has_failed(last));
+    let restart = || notable.map(|last| exited(cx, container, last, true).warning());
     (!container.is_init).then(|| probes::unready(cx, container)).flatten().or_else(restart)
 }
 
 /// Whether a container ended because its node did.
-fn is_lost(exit: &Value) -> bool {
-    exit["reason"] == "ContainerStatusUnknown" || exit["reason"] == "Unknown"
+fn is_lost(exit: &Exit) -> bool {
+    exit.reason.or_empty() == "ContainerStatusUnknown" || exit.reason.or_empty() == "Unknown"
 }
 
 fn hook_failure(container: Container<'_>) -> Finding {
     container
         .finding(Cause::PostStartHookFailed, "is killed because its postStart hook fails")
-        .with(Source::Status, format!("restarts: {}", container.status["restartCount"].int_or(0)))
+        .with(Source::Status, format!("restarts: {}", container.status.restart_count))
         .next(text::edit(container.pod, "The hook runs without waiting for the program. Correct lifecycle.postStart"))
 }
 
 /// Whether a failed hook caused an exit. A program that crashes also takes its hook down, but with its own exit code.
-fn is_killed_by_hook(cx: &Context<'_>, container: Container<'_>, exit: &Value) -> bool {
-    container.spec["lifecycle"]["postStart"].is_object()
-        && [0, 137, 143].contains(&exit["exitCode"].int_or(0))
+fn is_killed_by_hook(cx: &Context<'_>, container: Container<'_>, exit: &Exit) -> bool {
+    container.spec.lifecycle.or_empty().post_start.is_some()
+        && [0, 137, 143].contains(&exit.exit_code)
         && cx.warnings(container.pod).iter().any(|event| {
             event.reason == "FailedPostStartHook"
                 && event.is_about_container(container.name)
@@ -230,16 +258,13 @@ fn is_killed_by_hook(cx: &Context<'_>, container: Container<'_>, exit: &Value) -
         })
 }
 
-pub(super) fn run_seconds(exit: &Value) -> i64 {
-    exit["finishedAt"]
-        .time()
-        .zip(exit["startedAt"].time())
-        .map_or(0, |(end, start)| end.duration_since(start).as_secs())
+pub(super) fn run_seconds(exit: &Exit) -> i64 {
+    time(&exit.finished_at).zip(time(&exit.started_at)).map_or(0, |(end, start)| end.duration_since(start).as_secs())
 }
 
 /// Explains an exit. `previous` says whether it is the last state and not the current one.
-fn exited(cx: &Context<'_>, container: Container<'_>, exit: &Value, previous: bool) -> Finding {
-    let (code, reason, message) = (exit["exitCode"].int_or(0), exit["reason"].text(), exit["message"].text());
+fn exited(cx: &Context<'_>, container: Container<'_>, exit: &Exit, previous: bool) -> Finding {
+    let (code, reason, message) = (exit.exit_code, exit.reason.or_empty(), exit.message.or_empty());
     if reason == "StartError" || reason == "ContainerCannotRun" {
         return start_failure(container, message).with(Source::Status, format!("{reason}: {message}"));
     }
@@ -261,14 +286,14 @@ fn exited(cx: &Context<'_>, container: Container<'_>, exit: &Value, previous: bo
         143 => " (SIGTERM)",
         _ => "",
     };
-    let (ran, ago) = (text::duration(run_seconds(exit)), text::duration(cx.since(exit["finishedAt"].time())));
-    let restarts = container.status["restartCount"].int_or(0);
+    let (ran, ago) = (text::duration(run_seconds(exit)), text::duration(cx.since(time(&exit.finished_at))));
+    let restarts = container.status.restart_count;
     let status =
         format!("ended {ago} ago with exit code {code}{meaning}, after running for {ran}; restarts: {restarts}");
     container.with_log(finding.with(Source::Status, status).with(Source::Log, message), previous)
 }
 
-fn crashed(container: Container<'_>, code: i64, previous: bool) -> Finding {
+fn crashed(container: Container<'_>, code: i32, previous: bool) -> Finding {
     let read_log = format!("Fix the error in its log: {}.", container.logs_command(previous));
     let words: Vec<&str> = container.command_line().collect();
     let is_split =
@@ -295,7 +320,7 @@ fn crashed(container: Container<'_>, code: i64, previous: bool) -> Finding {
         _ if container.pod.pod.is_finished || container.restart_policy() == "Never" => {
             container.finding(Cause::ContainerFailed, format!("failed with exit code {code}")).next(read_log)
         }
-        _ if container.is_running() && container.status["restartCount"] == 1 => {
+        _ if container.is_running() && container.status.restart_count == 1 => {
             container.finding(Cause::CrashLoop, format!("has crashed with exit code {code}")).next(read_log)
         }
         _ => container.finding(Cause::CrashLoop, format!("keeps crashing with exit code {code}")).next(read_log),
@@ -304,8 +329,7 @@ fn crashed(container: Container<'_>, code: i64, previous: bool) -> Finding {
 
 fn out_of_memory(container: Container<'_>) -> Finding {
     let pod = container.pod;
-    let limit = container.spec["resources"]["limits"]["memory"].as_str();
-    let Some(limit) = limit else {
+    let Some(limit) = container.limit("memory") else {
         return container
             .finding(Cause::OOMKilled, "was killed because its pod or node ran out of memory")
             .with(Source::Spec, "it has no memory limit")

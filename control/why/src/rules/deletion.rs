@@ -3,8 +3,8 @@
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{CLAIM, Context, NAMESPACE, POD, SETTLE_SECONDS, STUCK_SECONDS, VOLUME, pods, scope};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 
 pub(super) fn examine<'a>(cx: &Context<'a>, object: &'a Object) -> Diagnosis {
@@ -18,7 +18,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, object: &'a Object) -> Diagnosis {
     }
     let blockers = match object.kind() {
         NAMESPACE => contents(cx, object),
-        POD if !object.pod.is_finished && object.spec["nodeName"].is_string() => pods::node_failure(cx, object),
+        POD if !object.pod.is_finished && object.as_pod().spec.node_name.is_some() => pods::node_failure(cx, object),
         _ => cx.examine_all(scope::dependents(cx, object).into_iter().filter(|dependent| dependent.deleted.is_some())),
     };
     diagnosis.merge(blockers);
@@ -45,7 +45,7 @@ fn claim_users<'a>(cx: &Context<'a>, claim: &'a Object) -> Diagnosis {
 
 /// Examines what remains in a namespace. Its status names the resources.
 fn contents<'a>(cx: &Context<'a>, namespace: &'a Object) -> Diagnosis {
-    let remaining = namespace.condition("NamespaceContentRemaining")["message"].text();
+    let remaining = namespace.condition("NamespaceContentRemaining").message.as_str();
     let names: Vec<(&str, &str)> =
         remaining.split([' ', ',']).map(|name| name.split_once('.').unwrap_or((name, ""))).collect();
     let kinds = cx.resources().filter(|resource| names.contains(&(&resource.plural, &resource.group)));
@@ -76,9 +76,8 @@ fn own_cause(cx: &Context<'_>, object: &Object) -> Option<Finding> {
     match object.kind() {
         NAMESPACE => {
             let finding = Finding::new(Cause::NamespaceTerminating, object, "The namespace cannot be emptied.");
-            let conditions =
-                object.status["conditions"].items().iter().filter(|condition| condition["status"] == "True");
-            let is_blocked = conditions.clone().any(|condition| condition["type"].text().ends_with("Failure"));
+            let conditions = object.conditions.iter().filter(|condition| condition.status == "True");
+            let is_blocked = conditions.clone().any(|condition| condition.type_.ends_with("Failure"));
             // Its pods may have long grace periods.
             (is_blocked || cx.since(object.deleted) >= 10 * STUCK_SECONDS).then(|| {
                 conditions
@@ -86,9 +85,9 @@ fn own_cause(cx: &Context<'_>, object: &Object) -> Option<Finding> {
                     .next("Remove what its conditions name, and repair or delete what is unavailable in `kubectl get apiservices`.")
             })
         }
-        VOLUME if object.status["phase"] == "Bound" => {
-            let claim = &object.spec["claimRef"];
-            let (namespace, claim) = (text::word(claim["namespace"].text()), text::word(claim["name"].text()));
+        VOLUME if object.phase() == "Bound" => {
+            let claim = object.as_volume().spec.claim_ref.or_empty();
+            let (namespace, claim) = (text::word(claim.namespace.or_empty()), text::word(claim.name.or_empty()));
             let finding = Finding::new(
                 Cause::ClaimInUse,
                 object,
@@ -99,7 +98,7 @@ fn own_cause(cx: &Context<'_>, object: &Object) -> Option<Finding> {
         POD => Some(
             Finding::new(Cause::DeletionStuck, object, "The node has not stopped the pod after its grace period.")
                 .with_event(cx.warnings(object).iter().find(|event| event.reason == "FailedKillPod"))
-                .next(format!("Run `corten status` on node {}.", text::word(object.spec["nodeName"].text())))
+                .next(format!("Run `corten status` on node {}.", text::word(&object.pod.node)))
                 .next(format!("When its containers are gone: {}.", kubectl(object, format!("delete {name} --force")))),
         ),
         // What it waits for may be within a long grace period.

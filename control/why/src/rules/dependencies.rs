@@ -9,7 +9,6 @@ use super::containers::Container;
 use super::finding::Diagnosis;
 use super::log_causes::Explanation;
 use super::{Context, POD, SERVICE, STATEFUL_SET, hosts, network_policies, ports, text};
-use crate::json::Json;
 use crate::object::Object;
 use crate::report::{Finding, Severity, Source};
 use crate::snapshot::{Lookup, has_labels};
@@ -65,8 +64,8 @@ pub(super) fn explain<'a>(
     if let Some(explanation) = mistake {
         return Some(explained(explanation));
     }
-    let selector = text::labels(&service.spec["selector"]);
-    if !selector.is_empty() && service.namespace == pod.namespace && has_labels(&pod.labels, &selector) {
+    let selector = service.as_service().selector();
+    if !selector.is_empty() && service.namespace == pod.namespace && has_labels(&pod.labels, selector) {
         return None;
     }
     let diagnosis = cx.examine_dependency(service, connection.port.filter(|port| has_port(service, *port)));
@@ -77,7 +76,7 @@ pub(super) fn explain<'a>(
         return Some(elsewhere(blocked).into());
     }
     if selector.is_empty()
-        && let Some(port) = service.spec["ports"][0]["targetPort"].as_i64().or(connection.port)
+        && let Some(port) = service.as_service().ports().first().and_then(ports::numeric_target).or(connection.port)
         && let Some(blocked) = network_policies::blocked_outside(cx, pod, port)
     {
         return Some(elsewhere(blocked).into());
@@ -101,16 +100,16 @@ pub(super) fn awaited<'a>(cx: &Context<'a>, container: Container<'a>, finding: &
 /// Finds the Service that a host name or an address means in a namespace. A host outside the cluster is unknown.
 pub(super) fn find_service<'a>(cx: &Context<'a>, namespace: &str, host: &str) -> Lookup<'a> {
     if let Ok(address) = host.parse::<Ipv4Addr>() {
-        let has_address = |service: &&Object| match service.spec["clusterIP"].text() {
+        let has_address = |service: &&Object| match service.as_service().cluster_ip() {
             "None" => cx
-                .select(POD, namespace, &text::labels(&service.spec["selector"]))
+                .select(POD, namespace, service.as_service().selector())
                 .is_some_and(|pods| pods.iter().any(|pod| pod.pod.address == Some(address))),
             cluster_ip => cluster_ip == host,
         };
         let mut services = cx.list(SERVICE, namespace).unwrap_or_default().into_iter();
         let anywhere = || {
             let all = cx.is_targeted.then(|| cx.optionally(|| cx.list(SERVICE, "")))??;
-            all.into_iter().find(|service| service.spec["clusterIP"] == host)
+            all.into_iter().find(|service| service.as_service().cluster_ip() == host)
         };
         return services.find(has_address).or_else(anywhere).map_or(Lookup::Unknown, Lookup::Found);
     }
@@ -142,7 +141,8 @@ fn pod_name(cx: &Context<'_>, namespace: &str, host: &str) -> Option<Explanation
         return None;
     }
     let set = cx.get(STATEFUL_SET, namespace, set).found()?;
-    let governing = set.spec["serviceName"].text();
+    let governing = set.as_workload().spec.service_name.as_str();
+    let names_unready = |service: &Object| service.as_service().spec.publish_not_ready_addresses == Some(true);
     let is_unready = || cx.get(POD, namespace, name).found().is_some_and(|pod| pod.pod.ready_since.is_none());
     let (problem, step) = match cx.get(SERVICE, namespace, governing) {
         _ if subdomain != Some(governing) => (
@@ -150,10 +150,10 @@ fn pod_name(cx: &Context<'_>, namespace: &str, host: &str) -> Option<Explanation
             "Use the host POD.SERVICE, where SERVICE is both that serviceName and a headless Service.",
         ),
         Lookup::Missing => (format!("whose Service {governing:?} does not exist"), "Create it, with clusterIP: None."),
-        Lookup::Found(service) if service.spec["clusterIP"] != "None" => {
+        Lookup::Found(service) if !service.as_service().is_headless() => {
             (format!("whose Service {governing:?} is not headless"), "Recreate it with clusterIP: None.")
         }
-        Lookup::Found(service) if service.spec["publishNotReadyAddresses"] != true && is_unready() => (
+        Lookup::Found(service) if !names_unready(service) && is_unready() => (
             "whose pods have no names until they are ready".to_owned(),
             "If they need each other to start, set publishNotReadyAddresses on its Service.",
         ),
@@ -162,10 +162,10 @@ fn pod_name(cx: &Context<'_>, namespace: &str, host: &str) -> Option<Explanation
     Some(Explanation::new(format!("it cannot resolve a pod of {}, {problem}", text::name(set)), step))
 }
 
-fn loopback(cx: &Context<'_>, container: Container<'_>, port: i64) -> Option<Explanation> {
+fn loopback(cx: &Context<'_>, container: Container<'_>, port: i32) -> Option<Explanation> {
     let pod = container.pod;
     let is_own = pod.pod.ports.iter().any(|own| own.container_port == port);
-    if container.is_init && !container.has_siblings() && pod.spec["hostNetwork"] != true {
+    if container.is_init && !container.has_siblings() && !pod.uses_host_network() {
         return Some(Explanation::new(
             "it connects to localhost, but the pod's other containers start only after it has finished",
             text::edit(
@@ -174,7 +174,7 @@ fn loopback(cx: &Context<'_>, container: Container<'_>, port: i64) -> Option<Exp
             ),
         ));
     }
-    if is_own || container.has_siblings() || pod.spec["hostNetwork"] == true {
+    if is_own || container.has_siblings() || pod.uses_host_network() {
         return None;
     }
     let services = cx.list(SERVICE, &pod.namespace).unwrap_or_default();
@@ -202,18 +202,18 @@ fn missing(cx: &Context<'_>, pod: &Object, host: &str) -> Explanation {
 
 fn wrong_port(service: &Object, connection: &FailedConnection) -> Option<Explanation> {
     let name = &service.name;
-    if service.spec["clusterIP"] == "None" {
+    if service.as_service().is_headless() {
         let number = connection.port?;
-        let port = service.spec["ports"].items().iter().find(|port| port["port"] == number)?;
-        let target = port["targetPort"].as_i64().filter(|target| *target != number)?;
+        let port = service.as_service().ports().iter().find(|port| port.port == number)?;
+        let target = ports::numeric_target(port).filter(|target| *target != number)?;
         return Some(Explanation::new(
             format!("Service {name:?} is headless, so it does not forward its port to targetPort {target}"),
             format!("Connect to port {target}, or use a Service that has a cluster IP."),
         ));
     }
-    let maps_ports = service.spec["clusterIP"].text().parse::<IpAddr>().is_ok() && service.spec["allPorts"] != true;
+    let maps_ports = service.as_service().cluster_ip().parse::<IpAddr>().is_ok() && !service.as_service().has_all_ports;
     (maps_ports && !has_port(service, connection.port?)).then(|| {
-        let ports = text::list(service.spec["ports"].items().iter().map(|port| port["port"].to_string()));
+        let ports = text::list(service.as_service().ports().iter().map(|port| port.port.to_string()));
         Explanation::new(
             format!("it connects to a port that Service {name:?} does not have"),
             format!("Connect to its port ({ports}), not to the targetPort or nodePort."),
@@ -223,21 +223,24 @@ fn wrong_port(service: &Object, connection: &FailedConnection) -> Option<Explana
 
 /// Whether a name may resolve without a Service.
 pub(super) fn is_local_name(pod: &Object, host: &str) -> bool {
+    let spec = &pod.as_pod().spec;
     host == pod.name
         || pod.labels.contains_key(COMPOSE_PROJECT_LABEL)
-        || ["hostAliases", "hostname", "dnsConfig"].iter().any(|field| !pod.spec[field].is_null())
+        || spec.host_aliases.is_some()
+        || spec.hostname.is_some()
+        || spec.dns_config.is_some()
 }
 
-fn has_port(service: &Object, number: i64) -> bool {
-    service.spec["ports"].items().iter().any(|port| port["port"] == number)
+fn has_port(service: &Object, number: i32) -> bool {
+    service.as_service().ports().iter().any(|port| port.port == number)
 }
 
-fn blocked(cx: &Context<'_>, client: &Object, service: &Object, port: Option<i64>) -> Option<Finding> {
-    let servers = cx.select(POD, &service.namespace, &text::labels(&service.spec["selector"]))?;
+fn blocked(cx: &Context<'_>, client: &Object, service: &Object, port: Option<i32>) -> Option<Finding> {
+    let servers = cx.select(POD, &service.namespace, service.as_service().selector())?;
     let server = servers.into_iter().find(|pod| pod.pod.ready_since.is_some())?;
-    let port = match service.spec["ports"].items() {
+    let port = match service.as_service().ports() {
         [only] if port.is_none() => only,
-        all => all.iter().find(|its| its["port"].as_i64() == port)?,
+        all => all.iter().find(|its| Some(its.port) == port)?,
     };
     network_policies::blocked_between(cx, client, server, ports::target_number(port, server)?)
 }

@@ -1,10 +1,7 @@
 //! Builds and merges findings.
 
-use serde_json::Value;
-
 use super::text::shorten;
-use crate::json::Json;
-use crate::object::{Event, Object};
+use crate::object::{Condition, Event, Object};
 use crate::report::{Cause, Evidence, Finding, Origin, Ref, Severity, Source};
 
 const MAX_FINDINGS: usize = 20;
@@ -117,12 +114,12 @@ impl Finding {
         self.with(source, event.map_or("", |event| &event.message))
     }
 
-    pub(super) fn with_condition(self, condition: &Value) -> Self {
-        if condition.is_null() {
+    pub(super) fn with_condition(self, condition: &Condition) -> Self {
+        if condition.type_.is_empty() {
             return self;
         }
-        let state = format!("{} is {}", condition["type"].text(), condition["status"].text());
-        let parts = [state.as_str(), condition["reason"].text(), condition["message"].text()];
+        let state = format!("{} is {}", condition.type_, condition.status);
+        let parts = [state.as_str(), condition.reason.as_str(), condition.message.as_str()];
         self.with(Source::Status, parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": "))
     }
 

@@ -7,8 +7,8 @@ use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 use super::connections::FailedConnection;
 use super::log_causes::Explanation;
 use super::{Context, POD, SERVICE, text};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::OrEmpty;
 
 /// Explains a failure by the form of the host alone.
 pub(super) fn malformed(pod: &Object, connection: &FailedConnection, line: &str) -> Option<Explanation> {
@@ -39,10 +39,10 @@ pub(super) fn malformed(pod: &Object, connection: &FailedConnection, line: &str)
 
 /// Explains why the name of a Service that exists does not resolve.
 pub(super) fn unresolved(pod: &Object, service: &Object, host: &str, line: &str) -> Option<Explanation> {
-    let policy = pod.spec["dnsPolicy"].text();
-    let needed = if pod.spec["hostNetwork"] == true { "ClusterFirstWithHostNet" } else { "ClusterFirst" };
+    let policy = pod.as_pod().spec.dns_policy.or_empty();
+    let needed = if pod.uses_host_network() { "ClusterFirstWithHostNet" } else { "ClusterFirst" };
     let domain = host.split_once(".svc.").map(|(_, domain)| domain);
-    let mut options = pod.spec["dnsConfig"]["options"].items().iter();
+    let mut options = pod.as_pod().spec.dns_config.or_empty().options.or_empty().iter();
     let full_name = format!("Use {}.{}.svc.cluster.local.", service.name, service.namespace);
     let (reason, step) = match () {
         () if ["Default", "ClusterFirst", "None"].contains(&policy) && policy != needed => {
@@ -55,7 +55,7 @@ pub(super) fn unresolved(pod: &Object, service: &Object, host: &str, line: &str)
         () if domain.is_none() && line.contains("could not be resolved") => {
             ("nginx's resolver ignores search domains and needs the full name", full_name)
         }
-        () if domain.is_none() && options.any(|option| option["name"] == "ndots") => {
+        () if domain.is_none() && options.any(|option| option.name.or_empty() == "ndots") => {
             ("its ndots option may keep search domains from applying", full_name)
         }
         () => return None,
@@ -67,11 +67,11 @@ pub(super) fn unresolved(pod: &Object, service: &Object, host: &str, line: &str)
 pub(super) fn vacant(cx: &Context<'_>, pod: &Object, host: &str) -> Option<Explanation> {
     let address: Ipv4Addr = host.parse().ok().filter(|_| cx.is_targeted)?;
     let is_near = |other: &Ipv4Addr| other.octets()[..2] == address.octets()[..2];
-    let is_pod = pod.spec["hostNetwork"] != true && pod.pod.address.as_ref().is_some_and(is_near);
+    let is_pod = !pod.uses_host_network() && pod.pod.address.as_ref().is_some_and(is_near);
     let kind = if is_pod { POD } else { SERVICE };
     let objects = cx.optionally(|| cx.list(kind, ""))?.into_iter();
     let used: Vec<Ipv4Addr> =
-        objects.filter_map(|it| it.pod.address.or_else(|| it.spec["clusterIP"].text().parse().ok())).collect();
+        objects.filter_map(|it| it.pod.address.or_else(|| it.as_service().cluster_ip().parse().ok())).collect();
     (used.iter().any(is_near) && !used.contains(&address)).then(|| {
         Explanation::new(
             format!("it connects to an address that no {} has, probably that of a deleted one", kind.1),

@@ -4,7 +4,7 @@ use corten_admin_api::images::{LOST, UNAVAILABLE};
 
 use super::containers::Container;
 use super::text::{self, kubectl, word};
-use crate::json::Json;
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding};
 
 const DENIED: [&str; 6] =
@@ -23,7 +23,7 @@ const UNREACHABLE: [&str; 9] = [
 ];
 
 pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str) -> Finding {
-    let (pod, image) = (container.pod, container.spec["image"].text());
+    let (pod, image) = (container.pod, container.spec.image.or_empty());
     let finding = |cause: Cause, problem: &str| Finding::new(cause, pod, format!("Image {image:?} {problem}."));
     let set_image = |lead: &str| {
         let is_bare = pod.owner.is_none();
@@ -51,7 +51,8 @@ pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str
             .next("Start one of them, or build, import or push it again under the same name.")
             .next(set_image("Or use another image")),
         _ if has(&DENIED) => {
-            let secrets = text::list(pod.spec["imagePullSecrets"].items().iter().map(|secret| secret["name"].text()));
+            let secrets =
+                text::list(pod.as_pod().spec.image_pull_secrets.or_empty().iter().map(|secret| secret.name.as_str()));
             let create = "create secret docker-registry NAME --docker-server=HOST --docker-username=USER --docker-password=PASSWORD";
             let step = match secrets.as_str() {
                 "" => format!("If it is private, run {} and add NAME to imagePullSecrets.", kubectl(pod, create)),

@@ -4,11 +4,15 @@ pub(super) mod controller;
 pub(super) mod gateways;
 mod requests;
 
+use corten_api::IntOrString;
+use corten_api::api::core::v1::ServicePort;
+use corten_api::api::networking::v1::{IngressServiceBackend, ServiceBackendPort};
+
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
 use super::{Context, SERVICE, SETTLE_SECONDS, STUCK_SECONDS, services};
-use crate::json::Json;
 use crate::object::{Object, RECENT_SECONDS};
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::Lookup;
 
@@ -17,17 +21,18 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
     if age < SETTLE_SECONDS {
         return Diagnosis::progressing();
     }
-    let routes = ingress.spec["rules"].items().iter().flat_map(|rule| {
-        let paths = rule["http"]["paths"].items().iter();
-        paths.map(|path| (format!("{}{}", rule["host"].text(), path["path"].text()), &path["backend"]["service"]))
+    let spec = &ingress.as_ingress().spec;
+    let routes = spec.rules.or_empty().iter().flat_map(|rule| {
+        let paths = rule.http.or_empty().paths.iter();
+        paths.map(|path| (format!("{}{}", rule.host.or_empty(), path.path.or_empty()), &path.backend))
     });
-    let default = ("the default backend".to_owned(), &ingress.spec["defaultBackend"]["service"]);
+    let default = spec.default_backend.iter().map(|backend| ("the default backend".to_owned(), backend));
     let edit = kubectl(ingress, format!("edit {}", text::name(ingress)));
     let mut diagnosis = Diagnosis::default();
-    for (route, backend) in routes.chain([default]).filter(|(_, backend)| backend.is_object()) {
-        let name = backend["name"].text();
-        let (field, port) =
-            backend["port"].get("name").map_or(("port", &backend["port"]["number"]), |name| ("name", name));
+    for (route, backend) in routes.chain(default) {
+        let Some(IngressServiceBackend { name, port }) = &backend.service else { continue };
+        let ServiceBackendPort { name: port_name, number } = port.or_empty();
+        let port = &port_name.clone().map_or(IntOrString::Int(number.unwrap_or(0)), IntOrString::String);
         let missing = |summary: String| {
             Finding::new(Cause::IngressBackendMissing, ingress, summary)
                 .with(Source::Spec, format!("{route} is routed to {name}:{}", text::plain(port)))
@@ -38,17 +43,20 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
                     .next(format!("Create it, or correct the backend: {edit}.")),
             ),
             Lookup::Found(service) => {
-                let ports = service.spec["ports"].items();
-                let number = ports.iter().find(|its| its[field] == *port).and_then(|its| its["port"].as_i64());
-                if service.spec["type"] == "ExternalName" || number.is_some() {
+                let ports = service.as_service().ports();
+                let is_named = |its: &&ServicePort| {
+                    if port_name.is_some() { its.name == *port_name } else { Some(its.port) == *number }
+                };
+                let number = ports.iter().find(is_named).map(|its| its.port);
+                if service.as_service().spec.type_.or_empty() == "ExternalName" || number.is_some() {
                     diagnosis.merge(services::backend(cx, service, number));
                     continue;
                 }
                 let offered = text::list(
-                    ports.iter().map(|its| format!("{} {}", its["port"], its["name"].text()).trim().to_owned()),
+                    ports.iter().map(|its| format!("{} {}", its.port, its.name.or_empty()).trim().to_owned()),
                 );
                 diagnosis.add(
-                    missing(format!("Service {name:?} has no port {port}."))
+                    missing(format!("Service {name:?} has no port {}.", text::json(port)))
                         .with(Source::Spec, format!("its ports: {offered}"))
                         .next(format!("Use one of its ports: {edit}.")),
                 );
@@ -57,7 +65,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
         }
     }
     // A certificate may still be being issued.
-    let secrets = ingress.spec["tls"].items().iter().filter_map(|tls| tls["secretName"].as_str());
+    let secrets = spec.tls.or_empty().iter().filter_map(|tls| tls.secret_name.as_deref());
     for name in secrets.filter(|name| !name.is_empty() && age >= STUCK_SECONDS) {
         if let Lookup::Missing = cx.get(("", "Secret"), &ingress.namespace, name) {
             let create = kubectl(ingress, format!("create secret tls {} --cert=FILE --key=FILE", word(name)));
@@ -72,8 +80,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
     controller::add_problems(cx, ingress, &mut diagnosis);
     requests::add_failures(cx, ingress, &mut diagnosis);
     // A controller publishes an address once it serves the Ingress.
-    let has_address = !ingress.status["loadBalancer"]["ingress"].items().is_empty();
-    diagnosis.is_partial |= !has_address;
+    diagnosis.is_partial |= !ingress.as_ingress().has_address;
     if !diagnosis.has_findings() {
         diagnosis.findings.extend(foreign_warning(cx, ingress));
     }

@@ -3,7 +3,6 @@
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, JOB, POD, admission, workloads};
-use crate::json::Json;
 use crate::object::{LabelMap, Object, RECENT_SECONDS};
 use crate::report::{Cause, Finding, Source};
 
@@ -15,19 +14,19 @@ pub(super) fn job<'a>(cx: &Context<'a>, job: &'a Object) -> Diagnosis {
     let (failed, others): (Vec<&Object>, Vec<&Object>) =
         pods.iter().partition(|pod| pod.pod.is_finished && pod.deleted.is_none());
     let mut diagnosis = cx.examine_all(others.iter().copied());
-    if job.has_condition("Complete") || job.spec["suspend"] == true {
-        diagnosis.merge(cx.examine_all(failed.into_iter().filter(|pod| pod.status["phase"] == "Succeeded")));
+    if job.has_condition("Complete") || job.as_workload().spec.suspend {
+        diagnosis.merge(cx.examine_all(failed.into_iter().filter(|pod| pod.phase() == "Succeeded")));
         return diagnosis;
     }
     let failure = ["Failed", "FailureTarget"].into_iter().find(|name| job.has_condition(name));
     if let Some(failure) = failure.map(|name| job.condition(name)) {
-        let is_late = failure["reason"] == "DeadlineExceeded";
+        let is_late = failure.reason == "DeadlineExceeded";
         if !is_late {
             diagnosis.merge(cx.examine_all(failed).map(|finding| finding.with_condition(failure)));
         }
         if !diagnosis.has_errors() {
             let (summary, change) = match is_late {
-                true if job.spec["containers"].int_or(1) > 1 => (
+                true if job.as_workload().container_count() > 1 => (
                     "The Job did not finish within activeDeadlineSeconds. It has several containers, and all must exit.",
                     "Move a sidecar to initContainers with restartPolicy: Always, or raise activeDeadlineSeconds",
                 ),
@@ -43,7 +42,7 @@ pub(super) fn job<'a>(cx: &Context<'a>, job: &'a Object) -> Diagnosis {
         }
         return diagnosis;
     }
-    if cx.is_targeted && job.spec["parallelism"] == 0 {
+    if cx.is_targeted && job.as_workload().spec.parallelism == Some(0) {
         diagnosis.add(
             Finding::new(Cause::NotProgressing, job, "The Job starts no pods, because its parallelism is 0.")
                 .warning()
@@ -56,10 +55,11 @@ pub(super) fn job<'a>(cx: &Context<'a>, job: &'a Object) -> Diagnosis {
     // The Job may still succeed with a retry.
     let recent = failed.into_iter().filter(|pod| cx.since(workloads::last_change(pod)) < RECENT_SECONDS);
     diagnosis.merge(cx.examine_all(recent).map(Finding::warning));
-    let remaining = job.spec["completions"].int_or(i64::MAX).saturating_sub(job.status["succeeded"].int_or(0));
-    if job.status["active"].int_or(0) < job.spec["parallelism"].int_or(1).min(remaining) {
+    let (spec, status) = (&job.as_workload().spec, &job.as_workload().status);
+    let remaining = spec.completions.unwrap_or(i64::MAX).saturating_sub(status.succeeded);
+    if status.active < spec.parallelism.unwrap_or(1).min(remaining) {
         diagnosis.findings.extend(admission::from_events(cx, job, &pods));
-        if pods.is_empty() && job.status["startTime"].is_null() && !diagnosis.has_findings() {
+        if pods.is_empty() && status.start_time.is_none() && !diagnosis.has_findings() {
             diagnosis.findings.extend(workloads::stalled(cx, job, &[]));
         }
     }
@@ -68,20 +68,20 @@ pub(super) fn job<'a>(cx: &Context<'a>, job: &'a Object) -> Diagnosis {
 
 /// Examines the running Jobs and the latest finished one. Earlier failures are history.
 pub(super) fn cron_job<'a>(cx: &Context<'a>, cron: &'a Object) -> Diagnosis {
+    let (spec, status) = (&cron.as_workload().spec, &cron.as_workload().status);
     let jobs = cx.owned(JOB, cron, &LabelMap::new()).unwrap_or_default();
     let (finished, running): (Vec<&Object>, Vec<&Object>) =
         jobs.iter().partition(|job| job.has_condition("Complete") || job.has_condition("Failed"));
     // The history limit may have removed a later success.
     let latest = finished.into_iter().max_by_key(|job| job.created);
-    let latest =
-        latest.filter(|job| job.created > cron.status["lastSuccessfulTime"].time() || job.has_condition("Complete"));
+    let latest = latest.filter(|job| job.created > status.last_successful_time || job.has_condition("Complete"));
     // No later run would clear the failure of a suspended CronJob.
-    let latest = latest.filter(|_| cx.is_targeted || cron.spec["suspend"] != true);
+    let latest = latest.filter(|_| cx.is_targeted || !spec.suspend);
     let mut diagnosis = Diagnosis { is_progressing: false, ..cx.examine_all(running.iter().copied().chain(latest)) };
-    if !diagnosis.has_findings() && cron.spec["concurrencyPolicy"] == "Forbid" && cron.spec["suspend"] != true {
+    if !diagnosis.has_findings() && spec.concurrency_policy == "Forbid" && !spec.suspend {
         diagnosis.findings.extend(running.first().and_then(|job| skipped_runs(cx, cron, job, &jobs)));
     }
-    let is_scheduled = |time| cron.status["lastScheduleTime"].time() < time && cron.spec["suspend"] != true;
+    let is_scheduled = |time| status.last_schedule_time < time && !spec.suspend;
     let event = cx.warnings(cron).iter().find(|event| is_scheduled(event.time()));
     match event {
         Some(event) if event.reason == "FailedCreate" => {
@@ -99,7 +99,8 @@ pub(super) fn cron_job<'a>(cx: &Context<'a>, cron: &'a Object) -> Diagnosis {
 
 /// Reports a Job that keeps its CronJob from starting others. Some overlap is what `Forbid` is for.
 fn skipped_runs(cx: &Context<'_>, cron: &Object, running: &Object, jobs: &[&Object]) -> Option<Finding> {
-    let duration = |job: &&Object| Some(job.status["completionTime"].time()?.duration_since(job.created?).as_secs());
+    let duration =
+        |job: &&Object| Some(job.as_workload().status.completion_time?.duration_since(job.created?).as_secs());
     let allowed =
         jobs.iter().filter_map(duration).max().map_or(FIRST_RUN_SECONDS, |usual| RECENT_SECONDS.max(5 * usual));
     let seconds = cx.since(running.created);

@@ -9,8 +9,8 @@ use super::containers::Container;
 use super::finding::Diagnosis;
 use super::mounts::{self, Mount};
 use super::{Context, JOB, POD, commands, dependencies, permissions, text, variables};
-use crate::json::Json;
 use crate::log::{LogTail, has_any};
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::Log;
 
@@ -158,7 +158,7 @@ fn listener(container: Container<'_>, line: &str) -> Option<Explanation> {
     let is_taken = has_any(line, &["address already in use", "address in use", "eaddrinuse"]);
     let is_bind = has_any(line, &["bind(", "bind:", "bind to", "listen eacces"]) && !has_any(line, &["unix", ".sock"]);
     let (problem, change) = match () {
-        () if is_taken && pod.spec["hostNetwork"] == true => {
+        () if is_taken && pod.uses_host_network() => {
             ("its port is in use on the node, whose network it shares", "Use another port, or remove hostNetwork")
         }
         () if is_taken && container.has_siblings() => (
@@ -202,7 +202,8 @@ fn environment(cx: &Context<'_>, container: Container<'_>, line: &str) -> Option
     if line.contains("system:serviceaccount:") && line.contains("forbidden") {
         return Some(permissions::explain(cx, pod, line));
     }
-    if line.contains("kubernetes.io/serviceaccount") && pod.spec["automountServiceAccountToken"] == false {
+    if line.contains("kubernetes.io/serviceaccount") && pod.as_pod().spec.automount_service_account_token == Some(false)
+    {
         let step = text::edit(pod, "Set automountServiceAccountToken to true");
         return Some(Explanation::new("its service account token is not mounted", step));
     }
@@ -211,7 +212,8 @@ fn environment(cx: &Context<'_>, container: Container<'_>, line: &str) -> Option
 
 fn file(container: Container<'_>, path: Option<&str>, line: &str) -> Option<Explanation> {
     let mount = path.and_then(|path| Mount::containing(container, path));
-    let security = &container.spec["securityContext"];
+    let security = container.spec.security_context.or_empty();
+    let has_fs_group = container.pod.as_pod().spec.security_context.or_empty().fs_group.is_some();
     let user = container.user().filter(|user| *user != 0);
     let is_read_only = has_any(line, &["read-only file system", "erofs"]);
     let is_denied = has_any(line, &["permission denied", "eacces", "operation not permitted", "wrong ownership"]);
@@ -221,7 +223,7 @@ fn file(container: Container<'_>, path: Option<&str>, line: &str) -> Option<Expl
         (Some(mount), _) if is_too_open && mount.is_projection() => {
             (format!("the file modes of {mount} are too open for it"), "Set the volume's defaultMode to 0400 or 0440")
         }
-        (Some(mount), _) if is_too_open && container.pod.spec["securityContext"]["fsGroup"].is_number() => (
+        (Some(mount), _) if is_too_open && has_fs_group => (
             format!("fsGroup makes the files of {mount} group-writable, which it refuses"),
             "Set fsGroupChangePolicy to OnRootMismatch, and restore the mode in an init container",
         ),
@@ -229,7 +231,7 @@ fn file(container: Container<'_>, path: Option<&str>, line: &str) -> Option<Expl
             format!("it writes to {mount}, which is read-only"),
             if mount.is_projection() { "Write elsewhere, or copy the files to an emptyDir" } else { "Remove readOnly" },
         ),
-        (None, _) if is_read_only && security["readOnlyRootFilesystem"] == true => (
+        (None, _) if is_read_only && security.read_only_root_filesystem == Some(true) => (
             "it writes outside its volumes, and readOnlyRootFilesystem is set".to_owned(),
             "Mount an emptyDir on the directory that the log names",
         ),
@@ -243,7 +245,7 @@ fn file(container: Container<'_>, path: Option<&str>, line: &str) -> Option<Expl
         ),
         (Some(mount), Some(user)) if is_denied => (
             format!("user {user} lacks permission for {mount}"),
-            match mount.volume["hostPath"].is_object() {
+            match mount.volume.host_path.is_some() {
                 true => "Give that user the directory on the node, or set runAsUser to its owner",
                 false => "Set securityContext.fsGroup, and let the program create a subdirectory for its data",
             },
@@ -252,12 +254,12 @@ fn file(container: Container<'_>, path: Option<&str>, line: &str) -> Option<Expl
             format!("user {user} lacks permission for a file of the image"),
             "Use an image that is made for that user, or mount an emptyDir where it writes",
         ),
-        (_, None) if is_denied && !security["capabilities"]["drop"].items().is_empty() => (
+        (_, None) if is_denied && !security.capabilities.or_empty().drop.or_empty().is_empty() => (
             "it is denied an operation, and its securityContext drops capabilities".to_owned(),
             "Add the capabilities that it needs, such as CHOWN, SETUID and SETGID",
         ),
         (Some(mount), _) if is_mount_point && has_any(line, &["is a directory", "eisdir"]) => (
-            match mount.spec["subPath"].as_str() {
+            match mount.spec.sub_path.as_deref() {
                 Some(key) => format!("{mount} is a directory, because it has no file for subPath {key:?}"),
                 None => format!("{mount} is a directory, because it has no subPath"),
             },
@@ -285,7 +287,7 @@ fn misplaced(container: Container<'_>, path: &str) -> Option<(String, &'static s
         let problem = format!("a file is missing, and it lacks the mount of {mount} that container {name:?} has");
         return Some((problem, "Add that mount to this container"));
     }
-    let directory = container.spec["workingDir"].as_str()?;
+    let directory = container.spec.working_dir.as_deref()?;
     (Path::new(directory).join(path).parent() == Some(Path::new(directory))).then(|| {
         (
             format!("a file is missing in its workingDir, {directory}"),

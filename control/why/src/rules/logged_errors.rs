@@ -11,8 +11,8 @@ use crate::snapshot::Log;
 const ERROR_SECONDS: u32 = 300;
 
 pub(super) fn examine<'a>(cx: &Context<'a>, container: Container<'a>) -> Option<Diagnosis> {
-    let has_succeeded = container.pod.status["phase"] == "Succeeded" && !container.is_init;
-    let is_ready = container.is_running() && container.status["ready"] == true;
+    let has_succeeded = container.pod.phase() == "Succeeded" && !container.is_init;
+    let is_ready = container.is_running() && container.status.ready;
     let finding = |cause, predicate: &str| {
         let step = format!("See {}.", container.logs_command(false));
         container.with_log(container.finding(cause, predicate).next(step), false)

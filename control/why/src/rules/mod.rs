@@ -131,18 +131,18 @@ impl<'a> Context<'a> {
         self.risks.borrow_mut().add(Finding { path: vec![finding.object.clone()], ..finding.warning() });
     }
 
-    fn examine_dependency(&self, service: &'a Object, port: Option<i64>) -> Diagnosis {
+    fn examine_dependency(&self, service: &'a Object, port: Option<i32>) -> Diagnosis {
         self.dependencies.as_ref().map(|cx| services::backend(cx, service, port)).unwrap_or_default()
     }
 
     /// Returns the findings of an object, with paths that begin at it.
     fn examine(&self, object: &'a Object) -> Diagnosis {
         let misses = self.misses.get();
-        let is_summary = object.spec.is_null() && object.kind() == POD;
+        let is_summary = object.is_summary() && !object.is_undecodable;
         if is_summary && (object.pod.ready_since.is_none() || self.warnings(object).is_empty()) {
             return Diagnosis { is_partial: self.misses.get() > misses, ..Diagnosis::default() };
         }
-        if self.depth.get() == MAX_DEPTH {
+        if object.is_undecodable || self.depth.get() == MAX_DEPTH {
             return Diagnosis { is_partial: true, ..Diagnosis::default() };
         }
         if let Some(known) = self.examined.borrow().get(object.uid.as_str()) {

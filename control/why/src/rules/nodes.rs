@@ -2,14 +2,13 @@
 
 use corten_admin_api::problem::{self, Problem};
 use corten_api::well_known::SERVER_LABEL;
-use serde_json::Value;
 
 use super::finding::Diagnosis;
 use super::text::{self, word};
 use super::{Context, NODE, STUCK_SECONDS, cluster};
 use crate::facts::ServerFault;
-use crate::json::Json;
-use crate::object::Object;
+use crate::object::{Condition, Object};
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 
 const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
@@ -35,13 +34,13 @@ pub(super) fn is_ready(node: &Object) -> bool {
 }
 
 pub(super) fn examine(cx: &Context<'_>, node: &Object) -> Diagnosis {
-    let filling = if node.has_condition(DISK_FILLING) { node.condition(DISK_FILLING) } else { &Value::Null };
+    let filling = if node.has_condition(DISK_FILLING) { node.condition(DISK_FILLING) } else { &Condition::default() };
     let as_server = cx.facts().and_then(|facts| cluster::server(facts, facts.server(&node.name)?));
     if let Some(full) = as_server.as_ref().filter(|finding| finding.cause == Cause::DiskFull) {
         return full.clone().with_condition(filling).into();
     }
     if is_down(cx, node) {
-        let is_new = cx.since(node.created) < STUCK_SECONDS && node.condition("Ready")["status"] != "Unknown";
+        let is_new = cx.since(node.created) < STUCK_SECONDS && node.condition("Ready").status != "Unknown";
         return if is_new { Diagnosis::progressing() } else { down(cx, node).into() };
     }
     let mut diagnosis = Diagnosis::default();
@@ -50,7 +49,7 @@ pub(super) fn examine(cx: &Context<'_>, node: &Object) -> Diagnosis {
         let finding = Finding::new(Cause::NodePressure, node, summary).with_condition(node.condition(condition));
         diagnosis.add(finding.with_condition(filling).next(step));
     }
-    if !filling.is_null() && !node.has_condition("DiskPressure") {
+    if node.has_condition(DISK_FILLING) && !node.has_condition("DiskPressure") {
         let summary = format!("The disk of node {:?} is filling up. When it is full, pods are evicted.", node.name);
         diagnosis
             .add(Finding::new(Cause::DiskFilling, node, summary).warning().with_condition(filling).next(FREE_SPACE));
@@ -64,7 +63,7 @@ pub(super) fn examine(cx: &Context<'_>, node: &Object) -> Diagnosis {
 fn is_down(cx: &Context<'_>, node: &Object) -> bool {
     let fault = cx.facts().and_then(|facts| facts.server(&node.name)?.fault.as_ref());
     !is_ready(node)
-        || node.spec["taints"].items().iter().any(|taint| taint["key"] == UNREACHABLE_TAINT)
+        || node.as_node().spec.taints.or_empty().iter().any(|taint| taint.key == UNREACHABLE_TAINT)
         || matches!(fault, Some(ServerFault::Unreachable(_))) && silence(cx, node) >= 3 * HEARTBEAT_SECONDS
 }
 
@@ -74,7 +73,7 @@ fn silence(cx: &Context<'_>, node: &Object) -> u64 {
 
 fn down(cx: &Context<'_>, node: &Object) -> Finding {
     let ready = node.condition("Ready");
-    let (problem, step) = match ready["status"].text() {
+    let (problem, step) = match ready.status.as_str() {
         "False" => ("is not ready", "Run `corten doctor` on it."),
         _ => (
             "does not report its status",
@@ -86,7 +85,7 @@ fn down(cx: &Context<'_>, node: &Object) -> Finding {
     finding = if is_ready(node) {
         finding.with(Source::Probe, "it does not respond, and has missed its heartbeat")
     } else {
-        let age = text::duration(cx.since(ready["lastTransitionTime"].time().or(node.created)));
+        let age = text::duration(cx.since(ready.last_transition_time.or(node.created)));
         finding.with_condition(ready).with(Source::Status, format!("not ready for {age}"))
     };
     let is_member = match cx.facts() {
@@ -111,12 +110,12 @@ fn host_problems(cx: &Context<'_>, node: &Object) -> Vec<Finding> {
         return Vec::new();
     }
     let condition = node.condition(problem::CONDITION);
-    let message = condition["message"].text();
+    let message = condition.message.as_str();
     // An earlier release writes only the condition.
-    let listed: Option<Vec<Problem>> = serde_json::from_str(node.spec["problems"].text()).ok();
-    let problems = listed.filter(|listed| Problem::condition_message(listed) == message).unwrap_or_else(|| {
-        vec![Problem::new(problem::Severity::Error, condition["reason"].text(), message, "run `corten doctor`")]
-    });
+    let problems =
+        node.as_node().problems.clone().filter(|listed| Problem::condition_message(listed) == message).unwrap_or_else(
+            || vec![Problem::new(problem::Severity::Error, condition.reason.as_str(), message, "run `corten doctor`")],
+        );
     let is_explained = |problem: &Problem| match problem.reason.as_str() {
         problem::NO_QUORUM | problem::DISK_FULL => cx.facts().is_some_and(|facts| facts.server(&node.name).is_some()),
         "PeerUnreachable" => {
@@ -155,17 +154,17 @@ fn clock(cx: &Context<'_>, node: &Object) -> Option<Finding> {
 
 /// By convention, a node's conditions name problems, as those of node-problem-detector do. Some name a good state.
 fn other_conditions(node: &Object) -> impl Iterator<Item = Finding> {
-    let is_bad = |condition: &&Value| {
-        let name = condition["type"].text();
+    let is_bad = |condition: &&Condition| {
+        let name = condition.type_.as_str();
         let has_rule =
             ["Ready", DISK_FILLING, problem::CONDITION].contains(&name) || PRESSURES.iter().any(|it| it.0 == name);
         let is_positive =
             ["Ready", "Healthy", "Available"].iter().any(|suffix| name.ends_with(suffix)) && !name.contains("Not");
-        !has_rule && condition["status"] == if is_positive { "False" } else { "True" }
+        !has_rule && condition.status == if is_positive { "False" } else { "True" }
     };
-    node.status["conditions"].items().iter().filter(is_bad).map(|condition| {
-        let name = word(condition["type"].text());
-        let summary = format!("Condition {name} of node {:?} is {}.", node.name, condition["status"].text());
+    node.conditions.iter().filter(is_bad).map(|condition| {
+        let name = word(&condition.type_);
+        let summary = format!("Condition {name} of node {:?} is {}.", node.name, condition.status);
         let mut finding = Finding::new(Cause::ConditionFailed, node, summary).warning().with_condition(condition);
         finding.origin.reason = name.to_owned();
         finding.next(format!("See `kubectl describe node {}`.", word(&node.name)))

@@ -4,8 +4,8 @@ use super::containers::Container;
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{CLAIM, Context, NODE, STUCK_SECONDS, containers, network_policies, nodes, probes, references, scheduling};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::{OrEmpty, time};
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::Lookup;
 
@@ -13,13 +13,13 @@ use crate::snapshot::Lookup;
 const START_SECONDS: i64 = 600;
 
 pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
-    match pod.status["phase"].text() {
+    match pod.phase() {
         "Succeeded" if cx.is_targeted => {
             return Container::all(pod).find_map(|it| super::logged_errors::examine(cx, it)).unwrap_or_default();
         }
         "Succeeded" => return Diagnosis::default(),
         "Failed" => return failed(cx, pod),
-        _ if pod.spec["nodeName"].text().is_empty() => return scheduling::examine(cx, pod),
+        _ if pod.pod.node.is_empty() => return scheduling::examine(cx, pod),
         _ => {}
     }
     if let Some(finding) = containers::tiny_memory_limit(pod) {
@@ -31,8 +31,8 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         return cx.examine(claim);
     }
     // After a restart of its node, a pod stays in this phase while its volumes are mounted again.
-    if pod.status["phase"] == "Running"
-        && pod.condition("PodReadyToStartContainers")["status"] == "False"
+    if pod.phase() == "Running"
+        && pod.condition("PodReadyToStartContainers").status == "False"
         && let Some(finding) = sandbox_failure(cx, pod)
     {
         return finding.into();
@@ -63,7 +63,7 @@ pub(super) fn claims<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
                     .with(Source::Spec, format!("a volume uses claim {name}"))
                     .next("Create the claim again when its deletion has finished."),
             ),
-            Lookup::Found(claim) if claim.status["phase"] == "Bound" && !super::storage::is_unavailable(claim) => {}
+            Lookup::Found(claim) if claim.phase() == "Bound" && !super::storage::is_unavailable(claim) => {}
             Lookup::Found(claim) => diagnosis.merge(cx.examine(claim)),
             Lookup::Missing if cx.since(pod.created) >= super::SETTLE_SECONDS => diagnosis.add(
                 Finding::new(Cause::MissingClaim, pod, format!("PersistentVolumeClaim {name:?} does not exist."))
@@ -79,12 +79,12 @@ pub(super) fn claims<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
 
 /// Examines a scheduled pod that is not ready although none of its containers reports a failure.
 fn unready<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
-    let changes = ["PodScheduled", "Initialized", "Ready"].map(|name| pod.condition(name)["lastTransitionTime"].time());
+    let changes = ["PodScheduled", "Initialized", "Ready"].map(|name| pod.condition(name).last_transition_time);
     let age = cx.since(changes.into_iter().max().flatten().or(pod.created));
     let has_ready_containers = pod.has_condition("ContainersReady");
     let ready = pod.condition("Ready");
-    if has_ready_containers && ready["reason"] == "ReadinessGatesNotReady" {
-        if cx.since(pod.condition("ContainersReady")["lastTransitionTime"].time()) < STUCK_SECONDS {
+    if has_ready_containers && ready.reason == "ReadinessGatesNotReady" {
+        if cx.since(pod.condition("ContainersReady").last_transition_time) < STUCK_SECONDS {
             return Diagnosis::progressing();
         }
         return Finding::new(
@@ -103,7 +103,7 @@ fn unready<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
             return node;
         }
     }
-    if pod.status["phase"] != "Pending" || Container::all(pod).any(|container| container.is_running()) {
+    if pod.phase() != "Pending" || Container::all(pod).any(|container| container.is_running()) {
         return left_running(cx, pod).or_else(|| stalled(cx, pod, age)).map_or_else(Diagnosis::progressing, Into::into);
     }
     if !pod.has_condition("PodReadyToStartContainers") {
@@ -120,7 +120,7 @@ fn unready<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
     }
     Finding::new(Cause::StartFailed, pod, "The containers have not started, and the node reports no error.")
         .warning()
-        .with(Source::Status, format!("waiting on node {} for {}", pod.spec["nodeName"].text(), text::duration(age)))
+        .with(Source::Status, format!("waiting on node {} for {}", pod.pod.node, text::duration(age)))
         .next(format!(
             "See whether an image is still being pulled, or a postStart hook is running: {}.",
             kubectl(pod, format!("describe {}", text::name(pod)))
@@ -130,11 +130,11 @@ fn unready<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
 
 /// Reports a container that keeps a pod from completing after another has done its work.
 fn left_running(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
-    let main =
-        || Container::all(pod).filter(|container| !container.is_init && container.spec["restartPolicy"] != "Always");
-    let done = main().find(|container| container.status["state"]["terminated"]["exitCode"] == 0)?;
+    let main = || Container::all(pod).filter(|container| !container.is_init && !container.is_sidecar());
+    let (done, exit) =
+        main().find_map(|container| Some((container, container.exit().filter(|exit| exit.exit_code == 0)?)))?;
     let running = main().find(Container::is_running)?;
-    let seconds = cx.since(done.status["state"]["terminated"]["finishedAt"].time());
+    let seconds = cx.since(time(&exit.finished_at));
     // A server does not end by itself, but another container may still be working.
     let is_server = || cx.listeners(pod, "TCP").is_some_and(|listeners| !listeners.0.is_empty());
     (seconds >= START_SECONDS || seconds >= STUCK_SECONDS && is_server()).then(|| {
@@ -154,8 +154,8 @@ fn stalled(cx: &Context<'_>, pod: &Object, age: i64) -> Option<Finding> {
     let running = Container::all(pod).filter(Container::is_running);
     let seconds = running.map(|container| container.running_seconds(cx)).fold(age, i64::min);
     let allowed = Container::all(pod).map(probes::allowed_seconds).fold(START_SECONDS, i64::saturating_add);
-    let is_reported = pod.status["phase"] == "Pending"
-        && Container::all(pod).any(|container| container.is_init && container.is_running());
+    let is_reported =
+        pod.phase() == "Pending" && Container::all(pod).any(|container| container.is_init && container.is_running());
     (seconds >= allowed && !is_reported && cx.get(NODE, "", &pod.pod.node).found().is_some()).then(|| {
         Finding::new(Cause::NotProgressing, pod, "The pod does not become ready, and no container reports an error.")
             .warning()
@@ -167,7 +167,7 @@ fn stalled(cx: &Context<'_>, pod: &Object, age: i64) -> Option<Finding> {
 
 /// Returns a finding if the pod's node is gone or not ready.
 pub(super) fn node_failure<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
-    let name = pod.spec["nodeName"].text();
+    let name = pod.pod.node.as_str();
     match cx.get(NODE, "", name) {
         Lookup::Found(node) if !nodes::is_ready(node) => cx.examine(node),
         Lookup::Missing => Finding::new(Cause::NodeNotReady, pod, format!("The pod's node {name:?} does not exist."))
@@ -182,7 +182,7 @@ pub(super) fn node_failure<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
 fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
     let reasons = ["FailedMount", "FailedAttachVolume", "FailedMapVolume", "FailedCreatePodSandBox"];
     let event = cx.warnings(pod).iter().find(|event| reasons.contains(&event.reason.as_str()))?;
-    let node = text::word(pod.spec["nodeName"].text());
+    let node = text::word(&pod.pod.node);
     let finding = references::missing(pod, &event.message).unwrap_or_else(|| {
         if event.reason == "FailedCreatePodSandBox" {
             return Finding::new(Cause::StartFailed, pod, "The node cannot create the pod's sandbox.")
@@ -191,8 +191,9 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
         if let Some(path) = text::between(&event.message, "the volume's data is missing: path \"", "\"") {
             let path = text::word(path);
             let image = path.strip_suffix(".img");
-            let is_lost =
-                |claim: &&Object| image.unwrap_or(path).rsplit('/').next() == claim.spec["volumeName"].as_str();
+            let is_lost = |claim: &&Object| {
+                image.unwrap_or(path).rsplit('/').next() == claim.as_claim().spec.volume_name.as_deref()
+            };
             let mut claims = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
             let claim = claims.find(is_lost).map_or("CLAIM", |claim| text::word(&claim.name));
             let restore =
@@ -212,7 +213,7 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
 }
 
 fn failed<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
-    let (reason, message) = (pod.status["reason"].text(), pod.status["message"].text());
+    let (reason, message) = (pod.as_pod().status.reason.or_empty(), pod.as_pod().status.message.or_empty());
     let finding = if reason == "Evicted" {
         let change = match () {
             () if message.contains("emory") => "Raise the memory request to what the pod uses",
@@ -233,5 +234,5 @@ fn failed<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         };
         Finding::new(Cause::PodFailed, pod, summary).next(step)
     };
-    finding.with(Source::Status, message).with(Source::Spec, format!("node: {}", pod.spec["nodeName"].text())).into()
+    finding.with(Source::Status, message).with(Source::Spec, format!("node: {}", pod.pod.node)).into()
 }

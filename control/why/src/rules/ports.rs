@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use corten_api::IntOrString;
+use corten_api::api::core::v1::ServicePort;
 
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, SETTLE_SECONDS, STUCK_SECONDS, network_policies};
-use crate::json::Json;
 use crate::object::{Listeners, Object, Port};
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Severity, Source};
 use crate::snapshot::Log;
 
@@ -20,25 +21,26 @@ const MAX_OWNERS: usize = 4;
 pub(super) fn examine(
     cx: &Context<'_>,
     service: &Object,
-    port: &Value,
+    port: &ServicePort,
     pods: &[&Object],
     ready: &[&Object],
 ) -> Diagnosis {
     let route = Route { service, port, pods };
+    let is_first = service.as_service().ports().first() == Some(port);
     let protocol = protocol(port);
     // Charts list further ports for features that may be disabled, such as metrics and TLS.
-    let is_optional = !cx.is_targeted && *port != service.spec["ports"][0];
+    let is_optional = !cx.is_targeted && !is_first;
     if !is_optional && pods.iter().all(|pod| target_number(port, pod).is_none()) {
         return route.undeclared(&format!("but no selected pod has a {protocol} port of that name")).into();
     }
-    let backends: Vec<(&Object, i64)> =
+    let backends: Vec<(&Object, i32)> =
         ready.iter().filter_map(|pod| Some((*pod, target_number(port, pod)?))).collect();
     if !is_optional && let Some(finding) = network_policies::blocked_ingress(cx, &backends, protocol) {
         return finding.into();
     }
     let mut diagnosis = Diagnosis::default();
     let mut closed = None;
-    let is_ipv6 = service.spec["clusterIP"].text().contains(':');
+    let is_ipv6 = service.as_service().cluster_ip().contains(':');
     let mut is_served = false;
     for (pod, number) in representatives(backends) {
         if protocol == "TCP" && pod.pod.probed_ports.contains(&number) {
@@ -64,14 +66,14 @@ pub(super) fn examine(
         Some(socket) => route.finding(&format!("but the program listens only on {socket}")).next(LISTEN_ON_ALL),
         None if is_optional => return diagnosis,
         // The clients of a headless Service choose the pod and the port, so its own port may be a placeholder.
-        None if service.spec["clusterIP"] == "None" && (is_served || !cx.is_targeted) => return diagnosis,
+        None if service.as_service().is_headless() && (is_served || !cx.is_targeted) => return diagnosis,
         None if is_served && cx.since(pod.pod.ready_since) < STUCK_SECONDS => return Diagnosis::progressing(),
         None if is_served => route.partly_closed(pod),
         None => route.closed(cx, pod, number, listeners),
     };
     let finding = finding.with(Source::Probe, describe(pod, protocol, listeners));
-    let is_often_unused = port["port"] == 443 || port["name"].text().contains("metrics");
-    if is_often_unused && finding.severity == Severity::Warning && *port != service.spec["ports"][0] {
+    let is_often_unused = port.port == 443 || port.name.or_empty().contains("metrics");
+    if is_often_unused && finding.severity == Severity::Warning && !is_first {
         cx.add_risk(finding);
         return diagnosis;
     }
@@ -79,17 +81,30 @@ pub(super) fn examine(
 }
 
 /// Whether a finding of a Service is about another of its ports.
-pub(super) fn concerns_another(finding: &Finding, port: i64) -> bool {
+pub(super) fn concerns_another(finding: &Finding, port: i32) -> bool {
     finding.cause == Cause::WrongTargetPort
         && finding.path.len() == 1
         && !finding.summary.starts_with(&format!("Port {port} "))
 }
 
 /// Returns the port of a pod to which a port of a Service is forwarded.
-pub(super) fn target_number(port: &Value, pod: &Object) -> Option<i64> {
-    target(port)
-        .as_i64()
-        .or_else(|| Some(pod.pod.ports.iter().find(|declared| is_target(port, declared))?.container_port))
+pub(super) fn target_number(port: &ServicePort, pod: &Object) -> Option<i32> {
+    resolve(&target(port), protocol(port), pod)
+}
+
+/// Returns the number of a pod's port, which may be given by its name.
+pub(super) fn resolve(port: &IntOrString, protocol: &str, pod: &Object) -> Option<i32> {
+    match port {
+        IntOrString::Int(number) => Some(*number),
+        IntOrString::String(_) => {
+            Some(pod.pod.ports.iter().find(|declared| is_port(port, protocol, declared))?.container_port)
+        }
+    }
+}
+
+/// Returns the `targetPort`, if it is a number.
+pub(super) fn numeric_target(port: &ServicePort) -> Option<i32> {
+    if let Some(IntOrString::Int(number)) = port.target_port { Some(number) } else { None }
 }
 
 pub(super) fn describe(pod: &Object, protocol: &str, listeners: Listeners<'_>) -> String {
@@ -99,21 +114,24 @@ pub(super) fn describe(pod: &Object, protocol: &str, listeners: Listeners<'_>) -
     }
 }
 
-pub(super) fn protocol(port: &Value) -> &str {
-    port["protocol"].as_str().unwrap_or("TCP")
+pub(super) fn protocol(port: &ServicePort) -> &str {
+    port.protocol.as_deref().unwrap_or("TCP")
 }
 
-fn target(port: &Value) -> &Value {
-    port.get("targetPort").unwrap_or(&port["port"])
+fn target(port: &ServicePort) -> IntOrString {
+    port.target_port.clone().unwrap_or(IntOrString::Int(port.port))
 }
 
-fn is_target(port: &Value, declared: &Port) -> bool {
-    declared.protocol() == protocol(port)
-        && (*target(port) == declared.name.as_str() || *target(port) == declared.container_port)
+fn is_port(port: &IntOrString, protocol: &str, declared: &Port) -> bool {
+    declared.protocol() == protocol
+        && match port {
+            IntOrString::Int(number) => *number == declared.container_port,
+            IntOrString::String(name) => *name == declared.name,
+        }
 }
 
 /// Returns the pod of each owner that has been ready longest.
-fn representatives(backends: Vec<(&Object, i64)>) -> impl Iterator<Item = (&Object, i64)> {
+fn representatives(backends: Vec<(&Object, i32)>) -> impl Iterator<Item = (&Object, i32)> {
     let mut by_owner = BTreeMap::new();
     for (pod, number) in backends {
         let oldest = by_owner.entry(pod.replica_key()).or_insert((pod, number));
@@ -127,7 +145,7 @@ fn representatives(backends: Vec<(&Object, i64)>) -> impl Iterator<Item = (&Obje
 /// A port of a Service, with the pods that the Service selects.
 struct Route<'a> {
     service: &'a Object,
-    port: &'a Value,
+    port: &'a ServicePort,
     pods: &'a [&'a Object],
 }
 
@@ -138,12 +156,16 @@ impl Route<'_> {
 
     /// Whether the pods declare only other ports. Declaring ports is optional, so this proves nothing.
     fn is_suspect(&self) -> bool {
-        self.declared().next().is_some() && !self.declared().any(|declared| is_target(self.port, declared))
+        self.declared().next().is_some()
+            && !self.declared().any(|declared| is_port(&target(self.port), protocol(self.port), declared))
     }
 
     fn finding(&self, problem: &str) -> Finding {
-        let summary =
-            format!("Port {} is forwarded to targetPort {}, {problem}.", self.port["port"], target(self.port));
+        let summary = format!(
+            "Port {} is forwarded to targetPort {}, {problem}.",
+            self.port.port,
+            text::json(&target(self.port))
+        );
         let declared = self.declared().map(|port| match port.name.as_str() {
             "" => format!("{}/{}", port.container_port, port.protocol()),
             name => format!("{}/{} ({name})", port.container_port, port.protocol()),
@@ -164,8 +186,8 @@ impl Route<'_> {
             .next(self.edit("Make those pods listen on the port, or narrow the selector"))
     }
 
-    fn closed(&self, cx: &Context<'_>, pod: &Object, number: i64, listeners: Listeners<'_>) -> Finding {
-        let ports = self.service.spec["ports"].items();
+    fn closed(&self, cx: &Context<'_>, pod: &Object, number: i32, listeners: Listeners<'_>) -> Finding {
+        let ports = self.service.as_service().ports();
         let is_open = |protocol: &str, number| cx.listeners(pod, protocol).is_some_and(|its| its.is_open(number));
         if ports.iter().any(|port| target_number(port, pod).is_some_and(|number| is_open(protocol(port), number))) {
             let step = self.edit("Other ports of the Service work. Correct this one, or remove it");
@@ -177,26 +199,26 @@ impl Route<'_> {
             return finding.next(self.edit(&format!("Set the port's protocol to {other}")));
         }
         let finding = self.finding("where nothing listens");
-        let open: BTreeSet<i64> = listeners.open_ports().collect();
+        let open: BTreeSet<i32> = listeners.open_ports().collect();
         if open.is_empty() {
             let log = Log::new(pod, "", false);
             let command = kubectl(pod, format!("logs {}", text::word(&pod.name)));
             return Finding { log: Some(log), ..finding }
                 .next(format!("See why the program does not serve: {command}."));
         }
-        let declared: BTreeSet<i64> =
+        let declared: BTreeSet<i32> =
             self.declared().map(|port| port.container_port).filter(|port| open.contains(port)).collect();
         finding.next(self.retarget(if declared.is_empty() { &open } else { &declared }))
     }
 
-    fn retarget(&self, candidates: &BTreeSet<i64>) -> String {
+    fn retarget(&self, candidates: &BTreeSet<i32>) -> String {
         // A patch finds the port by its number alone.
         let is_unique =
-            self.service.spec["ports"].items().iter().filter(|port| port["port"] == self.port["port"]).count() == 1;
+            self.service.as_service().ports().iter().filter(|port| port.port == self.port.port).count() == 1;
         let Some(number) = candidates.first().filter(|_| candidates.len() == 1 && is_unique) else {
             return self.edit("Set targetPort to the port of the program");
         };
-        let patch = format!(r#"{{"spec":{{"ports":[{{"port":{},"targetPort":{number}}}]}}}}"#, self.port["port"]);
+        let patch = format!(r#"{{"spec":{{"ports":[{{"port":{},"targetPort":{number}}}]}}}}"#, self.port.port);
         format!(
             "Use the program's port: {}.",
             kubectl(self.service, format!("patch {} -p '{patch}'", text::name(self.service)))

@@ -1,13 +1,14 @@
 //! Readiness, liveness and startup probes.
 
-use serde_json::Value;
+use corten_api::IntOrString;
+use corten_api::api::core::v1::{ContainerStateTerminated as Exit, Probe};
 
 use super::containers::{Container, run_seconds};
 use super::log_causes::Explanation;
 use super::{Context, ports, text};
-use crate::json::Json;
 use crate::log::{LogTail, has_any};
 use crate::object::{Event, Object};
+use crate::optional::{OrEmpty, time};
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::Log;
 
@@ -18,25 +19,25 @@ const USE_OTHER_PROBE: &str =
 
 /// Reports a running container that is not ready after the time that its readiness probe allows.
 pub(super) fn unready(cx: &Context<'_>, container: Container<'_>) -> Option<Finding> {
-    let probe = &container.spec["readinessProbe"];
-    if container.status["ready"] == true || container.status["started"] == false || !probe.is_object() {
+    let probe = container.spec.readiness_probe.as_ref()?;
+    if container.status.ready || container.status.started == Some(false) {
         return None;
     }
     let seconds = container.running_seconds(cx);
-    let attempts = probe["failureThreshold"].int_or(3) + probe["successThreshold"].int_or(1) - 1;
+    let attempts = threshold(probe) + i64::from(probe.success_threshold.unwrap_or(1)) - 1;
     if seconds < seconds_for(probe, attempts).max(super::SETTLE_SECONDS) {
         return None;
     }
     let event = failure(cx, container, "Readiness");
     // After a slow startup probe, the readiness probe may not have run yet.
-    let startup = &container.spec["startupProbe"];
-    if event.is_none() && startup.is_object() && seconds < seconds_for(startup, startup["failureThreshold"].int_or(3)) {
+    let startup = container.spec.startup_probe.as_ref();
+    if event.is_none() && startup.is_some_and(|startup| seconds < seconds_for(startup, threshold(startup))) {
         return None;
     }
     let is_refused = event.is_some_and(|event| event.message.contains("refused"));
     // The program is still starting, or has opened the port since the last probe.
-    let handler = Some(handler(probe)).filter(|handler| handler["host"].is_null());
-    let port = handler.and_then(|handler| ports::target_number(handler, container.pod));
+    let handler = Handler::of(probe).filter(|handler| handler.host.is_none());
+    let port = handler.and_then(|handler| handler.number(container.pod));
     if is_refused
         && seconds < cx.listen_seconds()
         && let Some(listeners) = cx.listeners(container.pod, "TCP")
@@ -46,38 +47,56 @@ pub(super) fn unready(cx: &Context<'_>, container: Container<'_>) -> Option<Find
     }
     let finding = container.finding(Cause::ReadinessProbeFailed, "fails its readiness probe, so it gets no traffic");
     let finding = finding.with(Source::Status, format!("running for {} and not ready", text::duration(seconds)));
-    Some(container.with_log(explain(cx, finding, container, "readinessProbe", event), false))
+    Some(container.with_log(explain(cx, finding, container, "readinessProbe", probe, event), false))
 }
 
-/// Returns the part of a probe that names a port; null for an exec probe.
-fn handler(probe: &Value) -> &Value {
-    ["httpGet", "tcpSocket", "grpc"].iter().find_map(|handler| probe.get(handler)).unwrap_or(&Value::Null)
+/// The part of a probe that names a port. An exec probe has none.
+struct Handler<'a> {
+    /// The name of the field.
+    kind: &'static str,
+    host: Option<&'a str>,
+    port: IntOrString,
+}
+
+impl<'a> Handler<'a> {
+    fn of(probe: &'a Probe) -> Option<Self> {
+        Some(match (&probe.http_get, &probe.tcp_socket, &probe.grpc) {
+            (Some(http), ..) => Self { kind: "httpGet", host: http.host.as_deref(), port: http.port.clone() },
+            (_, Some(tcp), _) => Self { kind: "tcpSocket", host: tcp.host.as_deref(), port: tcp.port.clone() },
+            (.., grpc) => Self { kind: "grpc", host: None, port: IntOrString::Int(grpc.as_ref()?.port) },
+        })
+    }
+
+    fn number(&self, pod: &Object) -> Option<i32> {
+        ports::resolve(&self.port, "TCP", pod)
+    }
 }
 
 /// Reports an exit that a liveness or startup probe caused.
-pub(super) fn killed(cx: &Context<'_>, container: Container<'_>, exit: &Value) -> Option<Finding> {
+pub(super) fn killed(cx: &Context<'_>, container: Container<'_>, exit: &Exit) -> Option<Finding> {
     let probes = [
-        ("livenessProbe", "Liveness", Cause::LivenessProbeFailed),
-        ("startupProbe", "Startup", Cause::StartupProbeFailed),
+        ("livenessProbe", &container.spec.liveness_probe, "Liveness", Cause::LivenessProbeFailed),
+        ("startupProbe", &container.spec.startup_probe, "Startup", Cause::StartupProbeFailed),
     ];
-    let failed = probes.into_iter().filter_map(|(field, name, cause)| {
-        let probe = container.spec.get(field)?;
+    let failed = probes.into_iter().filter_map(|(field, probe, name, cause)| {
+        let probe = probe.as_ref()?;
         // A shorter run ended before the probe could fail often enough.
-        if run_seconds(exit) < seconds_for(probe, probe["failureThreshold"].int_or(3) - 1) {
+        if run_seconds(exit) < seconds_for(probe, threshold(probe) - 1) {
             return None;
         }
         let event = failure(cx, container, name)?;
         // Repeated events are rate-limited, so an older one counts if the exit looks like a response to SIGTERM.
-        let is_stopped = [0, 137, 143].contains(&exit["exitCode"].int_or(0));
+        let is_stopped = [0, 137, 143].contains(&exit.exit_code);
         // A startup probe also fails during a start that succeeds, so its last failure must be near the end.
-        let slack = probe["periodSeconds"].int_or(10) + container.pod.spec["terminationGracePeriodSeconds"].int_or(30);
-        let is_timely = cx.since(event.time()) <= cx.since(exit["finishedAt"].time()) + slack;
-        let could_be_startup = run_seconds(exit) <= seconds_for(probe, probe["failureThreshold"].int_or(3)) + slack + 1;
-        ((is_stopped || is_timely) && (name == "Liveness" || could_be_startup)).then_some((field, name, cause, event))
+        let slack = period(probe) + container.pod.as_pod().spec.termination_grace_period_seconds.unwrap_or(30);
+        let is_timely = cx.since(event.time()) <= cx.since(time(&exit.finished_at)) + slack;
+        let could_be_startup = run_seconds(exit) <= seconds_for(probe, threshold(probe)) + slack + 1;
+        ((is_stopped || is_timely) && (name == "Liveness" || could_be_startup))
+            .then_some((field, probe, name, cause, event))
     });
-    let (field, name, cause, event) = failed.min_by_key(|(.., event)| cx.since(event.time()))?;
+    let (field, probe, name, cause, event) = failed.min_by_key(|(.., event)| cx.since(event.time()))?;
     let finding = container.finding(cause, format!("is killed because it fails its {} probe", name.to_lowercase()));
-    Some(explain(cx, finding, container, field, Some(event)))
+    Some(explain(cx, finding, container, field, probe, Some(event)))
 }
 
 /// Reports a probe that cannot be executed. That is not a failure, so the node never restarts the container.
@@ -103,12 +122,20 @@ pub(super) fn cannot_run(pod: &Object, event: &Event) -> Option<Finding> {
 
 /// Returns how long a container's probes allow it to be unready after it starts.
 pub(super) fn allowed_seconds(container: Container<'_>) -> i64 {
-    let probes = ["startupProbe", "readinessProbe"].into_iter().filter_map(|field| container.spec.get(field));
-    probes.map(|probe| seconds_for(probe, probe["failureThreshold"].int_or(3))).fold(0, i64::saturating_add)
+    let probes = container.spec.startup_probe.iter().chain(&container.spec.readiness_probe);
+    probes.map(|probe| seconds_for(probe, threshold(probe))).fold(0, i64::saturating_add)
 }
 
-fn seconds_for(probe: &Value, attempts: i64) -> i64 {
-    probe["initialDelaySeconds"].int_or(0) + probe["periodSeconds"].int_or(10).saturating_mul(attempts)
+fn period(probe: &Probe) -> i64 {
+    probe.period_seconds.unwrap_or(10).into()
+}
+
+fn threshold(probe: &Probe) -> i64 {
+    probe.failure_threshold.unwrap_or(3).into()
+}
+
+fn seconds_for(probe: &Probe, attempts: i64) -> i64 {
+    i64::from(probe.initial_delay_seconds.unwrap_or(0)) + period(probe).saturating_mul(attempts)
 }
 
 fn failure<'a>(cx: &Context<'a>, container: Container<'_>, probe: &str) -> Option<&'a Event> {
@@ -117,9 +144,8 @@ fn failure<'a>(cx: &Context<'a>, container: Container<'_>, probe: &str) -> Optio
 }
 
 /// Whether nothing suggests that a probe which kills the container has the wrong port.
-fn is_slow_start(cx: &Context<'_>, container: Container<'_>, field: &str, handler: &Value) -> bool {
+fn is_slow_start(cx: &Context<'_>, container: Container<'_>, field: &str, port: Option<i32>) -> bool {
     let pod = container.pod;
-    let port = ports::target_number(handler, pod);
     let has_listened =
         |log: &LogTail| log.recent().any(|line| has_any(&line.to_lowercase(), &["listen", "running on"]));
     cx.is_targeted
@@ -136,48 +162,54 @@ fn explain(
     finding: Finding,
     container: Container<'_>,
     field: &str,
+    probe: &Probe,
     event: Option<&Event>,
 ) -> Finding {
-    let probe = &container.spec[field];
-    let (http, port) = (&probe["httpGet"], |handler: &str| text::plain(&probe[handler]["port"]));
-    let action = match ["httpGet", "tcpSocket", "grpc"].into_iter().find(|handler| probe[handler].is_object()) {
-        Some("httpGet") => format!("GET {} on port {}", http["path"].text(), port("httpGet")),
-        Some(handler) => format!("{handler} on port {}", port(handler)),
-        None => format!("exec {}", probe["exec"]["command"][0].text()),
+    let (http, handler) = (probe.http_get.as_ref(), Handler::of(probe));
+    let port = handler.as_ref().map(|handler| text::plain(&handler.port)).unwrap_or_default();
+    let number = handler.as_ref().and_then(|handler| handler.number(container.pod));
+    let action = match (http, &handler) {
+        (Some(http), _) => format!("GET {} on port {port}", http.path.or_empty()),
+        (_, Some(handler)) => format!("{} on port {port}", handler.kind),
+        _ => format!(
+            "exec {}",
+            probe.exec.as_ref().and_then(|exec| exec.command.or_empty().first()).map_or("", String::as_str)
+        ),
     };
-    let (period, threshold) = (probe["periodSeconds"].int_or(10), probe["failureThreshold"].int_or(3));
-    let handler = handler(probe);
+    let (period, threshold) = (period(probe), threshold(probe));
     let message = event.map(|event| event.message.to_lowercase()).unwrap_or_default();
     let mut finding = finding
         .with_event(event)
         .with(Source::Spec, format!("{field}: {action}, every {period}s, failureThreshold {threshold}"));
     let edit = |change: &str| text::edit(container.pod, change);
-    if ["localhost", "127.0.0.1"].contains(&handler["host"].text()) && container.pod.spec["hostNetwork"] != true {
+    if matches!(handler, Some(Handler { host: Some("localhost" | "127.0.0.1"), .. }))
+        && !container.pod.uses_host_network()
+    {
         return Explanation::new("the probe's host is the node's loopback address", edit("Remove host")).apply(finding);
     }
-    if handler["port"].is_string() && container.spec["ports"].items().iter().all(|port| port["name"] != handler["port"])
+    if let Some(Handler { port: IntOrString::String(name), .. }) = &handler
+        && container.spec.ports.or_empty().iter().all(|port| port.name.or_empty() != name)
     {
-        return Explanation::new(format!("it has no port named {}", handler["port"]), edit(CORRECT_PORT))
-            .apply(finding);
+        return Explanation::new(format!("it has no port named {name:?}"), edit(CORRECT_PORT)).apply(finding);
     }
-    let is_refused = handler.is_object() && message.contains("refused");
+    let is_refused = handler.is_some() && message.contains("refused");
     if is_refused
         && container.is_running()
         && let Some(listeners) = cx.listeners(container.pod, "TCP")
     {
         finding = finding.with(Source::Probe, ports::describe(container.pod, "TCP", listeners));
-        if let Some(socket) = ports::target_number(handler, container.pod).and_then(|port| listeners.unreachable(port))
-        {
+        if let Some(socket) = number.and_then(|port| listeners.unreachable(port)) {
             return Explanation::new(format!("the program listens only on {socket}"), ports::LISTEN_ON_ALL)
                 .apply(finding);
         }
     }
-    let is_tls_port = handler["port"] == "https" || text::plain(&handler["port"]).ends_with("443");
-    let mut variables = container.spec["env"].items().iter();
-    let limits_hosts = variables.any(|it| has_any(it["name"].text(), &["ALLOWED_HOSTS", "TRUSTED_DOMAINS"]));
+    let is_tls_port = port == "https" || port.ends_with("443");
+    let is_https = http.is_some_and(|http| http.scheme.or_empty() == "HTTPS");
+    let mut variables = container.env().iter();
+    let limits_hosts = variables.any(|it| has_any(it.name.as_str(), &["ALLOWED_HOSTS", "TRUSTED_DOMAINS"]));
     let has = |parts: &[&str]| has_any(&message, parts);
     let (problem, change) = match () {
-        () if is_refused && is_slow_start(cx, container, field, handler) => (
+        () if is_refused && is_slow_start(cx, container, field, number) => (
             "its port is not open by then, so it is probably killed while it still starts",
             "Allow a slower start with a startupProbe that has a high failureThreshold; also check the probe's port",
         ),
@@ -186,17 +218,17 @@ fn explain(
             "Correct the probe's port, listen on 0.0.0.0, or allow a slower start with a startupProbe",
         ),
         () if has(&NO_PROGRAM) => ("the probe's program is not in the image", USE_OTHER_PROBE),
-        () if handler["scheme"] == "HTTPS" && has(&["corrupt message", "http response to https"]) => {
+        () if is_https && has(&["corrupt message", "http response to https"]) => {
             ("the probe uses HTTPS, and the server does not", "Set the probe's scheme to HTTP")
         }
         () if has(&["statuscode: 404"]) => ("the server does not have the probe's path", "Correct the path"),
         () if has(&["statuscode: 401", "statuscode: 403"]) => {
             ("the probe's path requires authentication", "Probe a path that is open to all")
         }
-        () if has(&["statuscode: 400"]) && is_tls_port && handler["scheme"] != "HTTPS" => {
+        () if has(&["statuscode: 400"]) && is_tls_port && !is_https => {
             ("the server rejects plain HTTP on what seems to be its TLS port", "Set the probe's scheme to HTTPS")
         }
-        () if has(&["statuscode: 400"]) && limits_hosts && handler["httpHeaders"].is_null() => (
+        () if has(&["statuscode: 400"]) && limits_hosts && http.is_none_or(|http| http.http_headers.is_none()) => (
             "the server allows only some hosts, and the probe's Host header is the pod's address",
             "Give the probe an allowed Host in httpHeaders",
         ),

@@ -1,9 +1,11 @@
 //! Missing ConfigMaps, Secrets and keys. The node's message names them, so no Secret has to be read.
 
+use corten_api::api::core::v1::KeyToPath;
+
 use super::Context;
 use super::text::{self, between, kubectl, word};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 
 /// Recognizes a missing reference in a message about `pod`.
@@ -37,7 +39,7 @@ pub(super) fn add_lookalikes(cx: &Context<'_>, finding: &mut Finding) {
     let kind = ("", finding.summary.trim_start_matches("TLS ").split(' ').next().unwrap_or_default());
     let lookalikes = || match finding.cause {
         Cause::MissingKey => {
-            let keys = cx.get(kind, namespace, name).found()?.spec["keys"].as_object()?;
+            let keys = &cx.get(kind, namespace, name).found()?.values()?.keys;
             Some(format!("its keys: {}", text::list(keys.keys())))
         }
         Cause::MissingConfigMap | Cause::MissingSecret | Cause::MissingClaim | Cause::IngressBackendMissing
@@ -66,9 +68,15 @@ fn missing_key<'a>(pod: &'a Object, message: &'a str) -> Option<(&'static str, &
     }
     let (problem, key) = message.split_once(" references non-existent ")?.1.split_once(" key: ")?;
     let name = between(message, "for volume \"", "\"")?;
-    let volume = pod.spec["volumes"].items().iter().find(|volume| volume["name"] == name)?;
-    let (kind, field) = if problem == "secret" { ("Secret", "secret") } else { ("ConfigMap", "configMap") };
-    let mut sources = [volume].into_iter().chain(volume["projected"]["sources"].items()).map(|source| &source[field]);
-    let source = sources.find(|source| source["items"].items().iter().any(|item| item["key"] == key))?;
-    Some((kind, source["name"].as_str().or(source["secretName"].as_str())?, key))
+    let volume = pod.as_pod().spec.volumes.or_empty().iter().find(|volume| volume.name == name)?;
+    let has_key = |items: &Option<Vec<KeyToPath>>| items.or_empty().iter().any(|item| item.key == key);
+    let projected = volume.projected.iter().flat_map(|projected| projected.sources.or_empty());
+    if problem == "secret" {
+        let direct = volume.secret.iter().map(|secret| (secret.secret_name.or_empty(), &secret.items));
+        let projected = projected.flat_map(|source| &source.secret).map(|secret| (&*secret.name, &secret.items));
+        return Some(("Secret", direct.chain(projected).find(|(_, items)| has_key(items))?.0, key));
+    }
+    let direct = volume.config_map.iter().map(|map| (&map.name, &map.items));
+    let projected = projected.flat_map(|source| &source.config_map).map(|map| (&map.name, &map.items));
+    Some(("ConfigMap", direct.chain(projected).find(|(_, items)| has_key(items))?.0, key))
 }

@@ -1,21 +1,19 @@
 //! Pods without a node.
 
-use corten_api::Typed;
-use corten_api::api::core::v1::{Pod, PodSpec, Taint};
+use corten_api::api::core::v1::{Container, PodSpec, ResourceRequirements, Taint};
 use corten_api::placement::{matches_node, tolerates};
 use corten_api::quantity::Quantity;
-use serde_json::json;
 
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
 use super::{CLAIM, Context, NODE, SETTLE_SECONDS, STUCK_SECONDS, VOLUME, pods, storage};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::{OrEmpty, quantity};
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::selector;
 
 pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
-    let gates = pod.spec["schedulingGates"].items();
+    let gates = pod.as_pod().spec.scheduling_gates.or_empty();
     if !gates.is_empty() {
         return if cx.since(pod.created) < SETTLE_SECONDS { Diagnosis::progressing() } else { gated(pod).into() };
     }
@@ -24,12 +22,12 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         return claims;
     }
     let condition = pod.condition("PodScheduled");
-    if condition["status"] != "False" || condition["reason"] == "SchedulingGated" {
+    if condition.status != "False" || condition.reason == "SchedulingGated" {
         return unprocessed(cx, pod).map_or_else(Diagnosis::progressing, Into::into);
     }
-    let message = condition["message"].text().split(" preemption: ").next().unwrap_or_default();
+    let message = condition.message.split(" preemption: ").next().unwrap_or_default();
     let message = message.trim_end_matches(" no new claims to deallocate,");
-    let is_preempting = pod.status["nominatedNodeName"].is_string();
+    let is_preempting = pod.as_pod().status.nominated_node_name.is_some();
     let awaits_claim = claims.is_progressing && message.to_lowercase().contains("persistentvolumeclaim");
     if (is_preempting || awaits_claim) && cx.since(pod.created) < 2 * STUCK_SECONDS {
         return Diagnosis::progressing();
@@ -38,7 +36,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
 }
 
 fn gated(pod: &Object) -> Finding {
-    let gates = text::list(pod.spec["schedulingGates"].items().iter().map(|gate| gate["name"].text()));
+    let gates = text::list(pod.as_pod().spec.scheduling_gates.or_empty().iter().map(|gate| gate.name.as_str()));
     let patch = format!(r#"patch {} --type=merge -p '{{"spec":{{"schedulingGates":null}}}}'"#, text::name(pod));
     Finding::new(Cause::SchedulingGated, pod, format!("The pod is held back by scheduling gates: {gates}."))
         .warning()
@@ -48,7 +46,7 @@ fn gated(pod: &Object) -> Finding {
 
 /// Examines a pod for which no scheduler has reported a result.
 fn unprocessed(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
-    let (age, scheduler) = (cx.since(pod.created), pod.spec["schedulerName"].text());
+    let (age, scheduler) = (cx.since(pod.created), pod.as_pod().spec.scheduler_name.or_empty());
     if age < STUCK_SECONDS {
         return None;
     }
@@ -70,8 +68,9 @@ fn rejected<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
     let finding =
         |cause: Cause, summary: &str, change: &str| Finding::new(cause, pod, summary).next(text::edit(pod, change));
     if has("missing required label") && message.matches("node(s) didn't match pod").count() == 1 {
-        let keys =
-            text::list(pod.spec["topologySpreadConstraints"].items().iter().map(|rule| rule["topologyKey"].text()));
+        let keys = text::list(
+            pod.as_pod().spec.topology_spread_constraints.or_empty().iter().map(|rule| rule.topology_key.as_str()),
+        );
         let summary = format!("The nodes lack a label that the topology spread constraints need: {keys}.");
         finding(Cause::PodAffinityUnsatisfied, &summary, "Label the nodes, or correct topologyKey").into()
     } else if has("pod affinity") || has("anti-affinity") || has("topology spread") {
@@ -85,8 +84,8 @@ fn rejected<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
     } else if has("Insufficient ") || has("Too many pods") {
         insufficient(cx, pod, message).into()
     } else if has("free ports") {
-        let ports = pod.spec["containers"].items().iter().flat_map(|container| container["ports"].items());
-        let ports = text::list(ports.filter_map(|port| port.get("hostPort")).map(text::plain));
+        let ports = pod.as_pod().spec.containers.iter().flat_map(|container| container.ports.or_empty());
+        let ports = text::list(ports.filter_map(|port| port.host_port).map(|port| port.to_string()));
         let summary = format!("Host port {ports} is in use on every suitable node.");
         finding(Cause::HostPortConflict, &summary, "Use a Service instead of hostPort, or one replica per node").into()
     } else if has("enough free storage") {
@@ -112,7 +111,7 @@ fn rejected<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
 
 fn unbound_claim(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
     let mut claims = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
-    let claim = claims.find(|claim| claim.status["phase"] == "Pending")?;
+    let claim = claims.find(|claim| claim.phase() == "Pending")?;
     Some(Finding { path: vec![claim.reference()], ..storage::unprovisioned(cx, claim) })
 }
 
@@ -120,10 +119,10 @@ fn unbound_claim(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
 fn stranded(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
     let ties = text::list(pod.pod.claims.iter().filter_map(|name| {
         let claim = cx.get(CLAIM, &pod.namespace, name).found()?;
-        let volume = cx.optionally(|| cx.get(VOLUME, "", claim.spec["volumeName"].text())).found()?;
-        let nodes =
-            volume.spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0].get("values")?;
-        Some(format!("claim {name} is tied to {nodes}"))
+        let volume = cx.optionally(|| cx.get(VOLUME, "", claim.as_claim().spec.volume_name.or_empty())).found()?;
+        let term = volume.as_volume().spec.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms.first()?;
+        let nodes = term.match_expressions.or_empty().first()?.values.as_ref()?;
+        Some(format!("claim {name} is tied to {}", text::json(nodes)))
     }));
     (!ties.is_empty()).then(|| {
         Finding::new(Cause::Unschedulable, pod, "No node that can run the pod has its volumes.")
@@ -142,14 +141,21 @@ fn insufficient(cx: &Context<'_>, pod: &Object, message: &str) -> Finding {
     let summary = format!("No node has enough free {}.", names.join(" and "));
     let mut finding = Finding::new(Cause::InsufficientResources, pod, summary);
     let nodes = cx.list(NODE, "").unwrap_or_default();
-    let amount = |value: &serde_json::Value| value.text().parse::<Quantity>().unwrap_or_default();
+    let spec = &pod.as_pod().spec;
     let mut is_too_large = false;
     for name in names {
-        let request = |container: &serde_json::Value| amount(&container["resources"]["requests"][name]);
-        let main: Quantity = pod.spec["containers"].items().iter().map(request).sum();
-        let requested = pod.spec["initContainers"].items().iter().chain([&pod.spec]).map(request).fold(main, Ord::max);
+        let request = |resources: &Option<ResourceRequirements>| quantity(&resources.or_empty().requests, name);
+        let of_container = |container: &Container| request(&container.resources);
+        let main: Quantity = spec.containers.iter().map(of_container).sum();
+        let requested = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .map(of_container)
+            .chain([request(&spec.resources)])
+            .fold(main, Ord::max);
         finding = finding.with(Source::Spec, format!("the pod requests {name}: {requested}"));
-        if let Some(largest) = nodes.iter().map(|node| amount(&node.status["allocatable"][name])).max() {
+        if let Some(largest) = nodes.iter().map(|node| quantity(&node.as_node().status.allocatable, name)).max() {
             is_too_large |= requested > largest;
             finding = finding.with(Source::Status, format!("the largest node has {name}: {largest} in total"));
         }
@@ -164,25 +170,25 @@ fn insufficient(cx: &Context<'_>, pod: &Object, message: &str) -> Finding {
 
 /// Tells a selector that matches no node from one whose nodes are all tainted, cordoned or down.
 fn placement<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
-    let spec = Pod::from_value(json!({"metadata": {}, "spec": pod.spec})).ok().and_then(|pod| pod.spec);
-    let (Some(nodes), Some(spec)) = (cx.list(NODE, ""), spec) else {
+    let spec = &pod.as_pod().spec;
+    let Some(nodes) = cx.list(NODE, "") else {
         return if message.contains("affinity/selector") { mismatch(pod) } else { tainted(pod, None) }.into();
     };
     let selected: Vec<&Object> =
-        nodes.into_iter().filter(|node| matches_node(&spec, &node.name, Some(&node.labels))).collect();
+        nodes.into_iter().filter(|node| matches_node(spec, &node.name, Some(&node.labels))).collect();
     if selected.is_empty() {
         return mismatch(pod).into();
     }
     // A node that only needs to recover or be uncordoned is more likely meant for the pod than a reserved one.
-    let is_reserved = |taint: &Taint| !taint.key.starts_with("node.kubernetes.io/");
-    let blocked = selected.into_iter().map(|node| (node, untolerated(&spec, node)));
+    let is_reserved = |taint: &&Taint| !taint.key.starts_with("node.kubernetes.io/");
+    let blocked = selected.into_iter().map(|node| (node, untolerated(spec, node)));
     let (reserved, others): (Vec<_>, Vec<_>) = blocked.partition(|(_, taints)| taints.iter().any(is_reserved));
     let mut diagnosis = Diagnosis::default();
     for (node, _) in others {
         let mut own = cx.examine(node);
         own.findings.retain(|it| matches!(it.cause, Cause::NodeNotReady | Cause::NodePressure | Cause::DiskFull));
         diagnosis.merge(own);
-        if node.spec["unschedulable"] == true {
+        if node.as_node().spec.unschedulable {
             let mut finding = Finding::new(Cause::NodeCordoned, node, format!("Node {:?} is cordoned.", node.name));
             finding.path.push(node.reference());
             diagnosis.add(finding.next(format!("Allow new pods on it: `kubectl uncordon {}`.", word(&node.name))));
@@ -191,7 +197,7 @@ fn placement<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis 
     if diagnosis.has_findings() {
         return diagnosis;
     }
-    match reserved.iter().find_map(|(node, taints)| Some((*node, taints.iter().find(|taint| is_reserved(taint))?))) {
+    match reserved.iter().find_map(|(node, taints)| Some((*node, taints.iter().copied().find(is_reserved)?))) {
         Some(taint) => tainted(pod, Some(taint)).into(),
         // The nodes have changed since the scheduler's attempt, or are still starting.
         None if cx.since(pod.created) < 2 * STUCK_SECONDS => Diagnosis::progressing(),
@@ -199,31 +205,28 @@ fn placement<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis 
     }
 }
 
-fn untolerated(spec: &PodSpec, node: &Object) -> Vec<Taint> {
-    let taints = node.spec["taints"].items().iter().map(|taint| Taint {
-        key: taint["key"].text().to_owned(),
-        value: taint["value"].as_str().map(str::to_owned),
-        effect: taint["effect"].text().to_owned(),
-        time_added: None,
-    });
+fn untolerated<'a>(spec: &PodSpec, node: &'a Object) -> Vec<&'a Taint> {
+    let taints = node.as_node().spec.taints.or_empty().iter();
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     taints.filter(|taint| taint.effect != "PreferNoSchedule" && !tolerates(tolerations, taint)).collect()
 }
 
 fn mismatch(pod: &Object) -> Finding {
-    let labels = selector(&text::labels(&pod.spec["nodeSelector"]));
-    let affinity = &pod.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
-    if affinity.is_null() {
+    let spec = &pod.as_pod().spec;
+    let labels = selector(spec.node_selector.or_empty());
+    let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+    let Some(affinity) = affinity.and_then(|its| its.required_during_scheduling_ignored_during_execution.as_ref())
+    else {
         return Finding::new(Cause::NodeSelectorMismatch, pod, format!("No node has the labels {labels}."))
             .with(Source::Spec, format!("nodeSelector: {labels}"))
             .next(format!("Label a node: `kubectl label node NODE {}`.", word(&labels).replace(',', " ")))
             .next(text::edit(pod, "Or correct nodeSelector"));
-    }
-    let terms = affinity["nodeSelectorTerms"].items().iter().map(|term| {
-        let requirements = term["matchExpressions"].items().iter().chain(term["matchFields"].items());
+    };
+    let terms = affinity.node_selector_terms.iter().map(|term| {
+        let requirements = term.match_expressions.or_empty().iter().chain(term.match_fields.or_empty());
         text::list(requirements.map(|requirement| {
-            let values = text::list(requirement["values"].items().iter().map(Json::text));
-            format!("{} {} ({values})", requirement["key"].text(), requirement["operator"].text())
+            let values = text::list(requirement.values.or_empty());
+            format!("{} {} ({values})", requirement.key, requirement.operator)
         }))
     });
     Finding::new(Cause::NodeSelectorMismatch, pod, "No node matches the required node affinity.")

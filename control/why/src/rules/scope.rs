@@ -95,7 +95,7 @@ fn find<'a>(
         let problem = if resource.namespaced { "need a namespace" } else { "have no namespace" };
         return Err(Status::bad_request(format!("{plural} {problem}")));
     }
-    match cx.get((group, &resource.kind), namespace.unwrap_or_default(), name) {
+    match cx.get_any((group, &resource.kind), namespace.unwrap_or_default(), name) {
         Lookup::Missing => {
             let place = namespace.map(|namespace| format!(" in namespace {namespace:?}")).unwrap_or_default();
             Err(not_found(format!("{plural} {name:?} not found{place}")))

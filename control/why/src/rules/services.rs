@@ -1,17 +1,16 @@
 //! Services: selectors, endpoints, external names and load balancer addresses.
 
 use corten_api::well_known::COMPOSE_PROJECT_LABEL;
-use serde_json::Value;
 
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
-use super::workloads::pod_labels;
+
 use super::{
     CRON_JOB, Context, DAEMON_SET, DEPLOYMENT, JOB, POD, SETTLE_SECONDS, STATEFUL_SET, STUCK_SECONDS, dependencies,
     ports,
 };
-use crate::json::Json;
 use crate::object::{LabelMap, Object};
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::{Lookup, has_labels, selector};
 
@@ -21,20 +20,23 @@ const MAX_CANDIDATES: usize = 200;
 pub(super) fn examine<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
     // Each node answers on the address of the cluster's DNS Service itself.
     let is_dns = (service.namespace.as_str(), service.name.as_str()) == ("kube-system", "kube-dns")
-        && service.spec["selector"].is_null();
+        && service.as_service().spec.selector.is_none();
     if is_dns {
         return Diagnosis::default();
     }
-    if service.spec["type"] == "ExternalName" {
+    if service.as_service().spec.type_.or_empty() == "ExternalName" {
         return external_name(cx, service);
     }
-    let labels = text::labels(&service.spec["selector"]);
+    let labels = service.as_service().selector();
     let mut diagnosis =
-        if labels.is_empty() { manual_endpoints(cx, service) } else { selected_pods(cx, service, &labels) };
+        if labels.is_empty() { manual_endpoints(cx, service) } else { selected_pods(cx, service, labels) };
     // With `externalTrafficPolicy: Local`, a missing address follows from missing endpoints.
     let lacks_endpoints = diagnosis.has_errors() || diagnosis.findings.iter().any(|it| it.object.kind != "Pod");
-    let has_address = !service.status["loadBalancer"]["ingress"].items().is_empty();
-    if service.spec["type"] == "LoadBalancer" && !has_address && !lacks_endpoints {
+
+    if service.as_service().spec.type_.or_empty() == "LoadBalancer"
+        && !service.as_service().has_address
+        && !lacks_endpoints
+    {
         diagnosis.is_progressing = true;
         diagnosis.findings.extend((cx.since(service.created) >= STUCK_SECONDS).then(|| {
             Finding::new(Cause::LoadBalancerPending, service, "The Service has no external address.")
@@ -47,7 +49,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
 }
 
 /// Examines the backend of a route, which needs no external address, and no port but its own.
-pub(super) fn backend<'a>(cx: &Context<'a>, service: &'a Object, port: Option<i64>) -> Diagnosis {
+pub(super) fn backend<'a>(cx: &Context<'a>, service: &'a Object, port: Option<i32>) -> Diagnosis {
     let mut diagnosis = cx.examine(service);
     let is_pending = diagnosis.findings.extract_if(.., |it| it.cause == Cause::LoadBalancerPending).count() > 0;
     diagnosis.findings.retain(|finding| port.is_none_or(|port| !ports::concerns_another(finding, port)));
@@ -56,7 +58,7 @@ pub(super) fn backend<'a>(cx: &Context<'a>, service: &'a Object, port: Option<i6
 }
 
 fn external_name<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
-    let name = service.spec["externalName"].text();
+    let name = service.as_service().spec.external_name.or_empty();
     let finding = |problem: &str| {
         Finding::new(Cause::NoEndpoints, service, format!("The externalName {problem}."))
             .with(Source::Spec, format!("externalName: {name}"))
@@ -78,10 +80,18 @@ fn external_name<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
 
 /// Reports a port for which the EndpointSlices have none of the same name and protocol.
 fn unmatched_port(service: &Object, slices: &[&Object]) -> Option<Finding> {
-    let describe = |port: &Value| format!("{:?} ({})", port["name"].text(), ports::protocol(port));
-    let offered: Vec<String> = slices.iter().flat_map(|slice| slice.spec["ports"].items()).map(describe).collect();
-    let wanted = service.spec["ports"].items().iter().map(describe).find(|port| !offered.contains(port))?;
-    (service.spec["clusterIP"] != "None" && service.spec["allPorts"] != true).then(|| {
+    let describe = |name: &Option<String>, protocol: &Option<String>| {
+        format!("{:?} ({})", name.or_empty(), protocol.as_deref().unwrap_or("TCP"))
+    };
+    let offered = slices.iter().flat_map(|slice| slice.as_slice().ports.or_empty());
+    let offered: Vec<String> = offered.map(|port| describe(&port.name, &port.protocol)).collect();
+    let wanted = service
+        .as_service()
+        .ports()
+        .iter()
+        .map(|port| describe(&port.name, &port.protocol))
+        .find(|port| !offered.contains(port))?;
+    (!service.as_service().is_headless() && !service.as_service().has_all_ports).then(|| {
         Finding::new(Cause::NoEndpoints, service, format!("No endpoint has a port named {wanted}."))
             .with(Source::Spec, format!("the ports of its endpoints: {}", text::list(&offered)))
             .next("Give the port the same name and protocol in the Service and in its Endpoints or EndpointSlice.")
@@ -93,12 +103,12 @@ fn manual_endpoints(cx: &Context<'_>, service: &Object) -> Diagnosis {
     let Some(slices) = cx.select(("discovery.k8s.io", "EndpointSlice"), &service.namespace, &labels) else {
         return Diagnosis::default();
     };
-    let mut endpoints = slices.iter().flat_map(|slice| slice.spec["endpoints"].items());
-    if endpoints.any(|endpoint| endpoint["conditions"]["ready"] != false) {
+    let mut endpoints = slices.iter().flat_map(|slice| slice.as_slice().endpoints.or_empty());
+    if endpoints.any(|endpoint| endpoint.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false))) {
         return unmatched_port(service, &slices).map(Diagnosis::from).unwrap_or_default();
     }
     // Such a Service may exist only to keep an Endpoints object, in which a program stores its state.
-    if service.spec["clusterIP"] == "None" && !cx.is_targeted {
+    if service.as_service().is_headless() && !cx.is_targeted {
         return Diagnosis::default();
     }
     if cx.since(service.created) < STUCK_SECONDS {
@@ -126,7 +136,7 @@ fn selected_pods<'a>(cx: &Context<'a>, service: &'a Object, labels: &LabelMap) -
     }
     let ready = if diagnosis.has_errors() { &[][..] } else { &ready };
     // The listed port of a Service that forwards all ports may be a placeholder.
-    for port in service.spec["ports"].items().iter().filter(|_| service.spec["allPorts"] != true) {
+    for port in service.as_service().ports().iter().filter(|_| !service.as_service().has_all_ports) {
         diagnosis.merge(ports::examine(cx, service, port, &pods, ready));
     }
     diagnosis
@@ -137,17 +147,17 @@ fn no_pods<'a>(cx: &Context<'a>, service: &'a Object, labels: &LabelMap) -> Diag
     let workloads: Vec<&Object> =
         kinds.into_iter().filter_map(|kind| cx.list(kind, &service.namespace)).flatten().collect();
     let intended: Vec<&Object> =
-        workloads.iter().copied().filter(|workload| has_labels(&pod_labels(workload), labels)).collect();
+        workloads.iter().copied().filter(|workload| has_labels(workload.as_workload().pod_labels(), labels)).collect();
     if let Some(workload) = intended.first() {
         let diagnosis = cx.examine_all(intended.iter().copied());
         if diagnosis.has_findings() {
             return diagnosis;
         }
         let name = text::name(workload);
-        if !intended.iter().all(|workload| workload.spec["replicas"] == 0) {
+        if !intended.iter().all(|workload| workload.as_workload().spec.replicas == Some(0)) {
             // These Services exist to name pods that are meant to end.
             let may_be_empty = service.labels.contains_key(COMPOSE_PROJECT_LABEL)
-                || service.spec["clusterIP"] == "None"
+                || service.as_service().is_headless()
                 || workload.kind() == CRON_JOB;
             if may_be_empty || diagnosis.is_progressing || diagnosis.is_partial {
                 return diagnosis;
@@ -179,13 +189,13 @@ fn no_pods<'a>(cx: &Context<'a>, service: &'a Object, labels: &LabelMap) -> Diag
     let finding = Finding::new(Cause::NoMatchingPods, service, format!("No pod matches the selector {wanted}."))
         .with(Source::Spec, format!("selector: {wanted}"));
     let bare = cx.list(POD, &service.namespace).unwrap_or_default().into_iter().filter(|pod| pod.owner.is_none());
-    let candidates = workloads.iter().map(|workload| (*workload, pod_labels(workload)));
-    let candidates = candidates.chain(bare.map(|pod| (pod, (*pod.labels).clone()))).take(MAX_CANDIDATES);
-    let scored = candidates.map(|(object, its)| (similarity(labels, &its), object, its));
+    let candidates = workloads.iter().map(|workload| (*workload, workload.as_workload().pod_labels()));
+    let candidates = candidates.chain(bare.map(|pod| (pod, &*pod.labels))).take(MAX_CANDIDATES);
+    let scored = candidates.map(|(object, its)| (similarity(labels, its), object, its));
     match scored.max_by(|a, b| a.0.total_cmp(&b.0)).filter(|(score, ..)| *score >= 0.6) {
         Some((_, object, its)) => finding
-            .with(Source::Spec, format!("the closest match is {}, with {}", text::name(object), selector(&its)))
-            .next(format!("If that is the one: {}.", set_selector(service, text::word(&selector(&its))))),
+            .with(Source::Spec, format!("the closest match is {}, with {}", text::name(object), selector(its)))
+            .next(format!("If that is the one: {}.", set_selector(service, text::word(&selector(its))))),
         None => {
             finding.next(format!("Deploy its pods, or compare it with {}.", kubectl(service, "get pods --show-labels")))
         }

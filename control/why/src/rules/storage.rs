@@ -7,8 +7,8 @@ use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
 use super::{CLAIM, Context, NODE_WARNING_SECONDS, POD, SETTLE_SECONDS, STUCK_SECONDS, volume_binding};
-use crate::json::Json;
 use crate::object::{Event, Object, RECENT_SECONDS};
+use crate::optional::{OrEmpty, amount};
 use crate::report::{Cause, Finding, Source};
 use crate::snapshot::Lookup;
 
@@ -26,18 +26,18 @@ pub(super) fn claim<'a>(cx: &Context<'a>, claim: &'a Object) -> Diagnosis {
         let pods = cx.list(POD, &claim.namespace).unwrap_or_default().into_iter();
         diagnosis.findings = cx.examine_all(pods.filter(|pod| pod.pod.claims.contains(&claim.name))).findings;
         diagnosis.findings.retain(|finding| {
-            claim.status["phase"] == "Pending"
-                || matches!(finding.cause, Cause::DataNotPersistent | Cause::VolumeMountFailed)
+            claim.phase() == "Pending" || matches!(finding.cause, Cause::DataNotPersistent | Cause::VolumeMountFailed)
         });
     }
     diagnosis
 }
 
 fn binding(cx: &Context<'_>, claim: &Object) -> Diagnosis {
-    let (volume, class) = (claim.spec["volumeName"].text(), claim.spec["storageClassName"].text());
+    let (volume, class) =
+        (claim.as_claim().spec.volume_name.or_empty(), claim.as_claim().spec.storage_class_name.or_empty());
     let unbound =
         |summary: String| Finding::new(Cause::ClaimUnbound, claim, summary).with(Source::Spec, request(claim));
-    match claim.status["phase"].text() {
+    match claim.phase() {
         "Bound" => return bound(cx, claim),
         "Lost" => {
             let finding = unbound(format!("The claim has lost its PersistentVolume {volume:?}."));
@@ -64,7 +64,9 @@ fn binding(cx: &Context<'_>, claim: &Object) -> Diagnosis {
         Lookup::Missing => missing_class(cx, claim, class).into(),
         Lookup::Unknown if is_reported_missing => missing_class(cx, claim, class).into(),
         _ if event.is_some() && !is_reported_missing => unprovisioned(cx, claim).into(),
-        Lookup::Found(class) if class.spec["volumeBindingMode"] == "WaitForFirstConsumer" => Diagnosis::default(),
+        Lookup::Found(class) if class.as_class().volume_binding_mode.or_empty() == "WaitForFirstConsumer" => {
+            Diagnosis::default()
+        }
         Lookup::Found(_) if cx.since(claim.created) >= STUCK_SECONDS => unprovisioned(cx, claim).into(),
         _ => Diagnosis::progressing(),
     }
@@ -77,8 +79,8 @@ pub(super) fn full_claims(cx: &Context<'_>, pod: &Object) -> Vec<Finding> {
 }
 
 fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
-    let size = claim.spec["resources"]["requests"]["storage"].text();
-    let is_expanding = bytes(size) > bytes(claim.status["capacity"]["storage"].text());
+    let size = requested(claim);
+    let is_expanding = bytes(size) > bytes(amount(&claim.as_claim().status.capacity, "storage").unwrap_or_default());
     let mut diagnosis = replication(cx, claim);
     for event in cx.warnings(claim).iter().filter(|event| cx.since(event.time()) < NODE_WARNING_SECONDS) {
         let finding = match event.reason.as_str() {
@@ -139,21 +141,21 @@ pub(super) fn is_waiting(cx: &Context<'_>, claim: &Object) -> bool {
 
 /// Whether a claim is replicated, and waits for a current copy.
 pub(super) fn is_unavailable(claim: &Object) -> bool {
-    claim.condition(replication::CONDITION)["reason"] == State::Unavailable.name()
+    claim.condition(replication::CONDITION).reason == State::Unavailable.name()
 }
 
 fn replication(cx: &Context<'_>, claim: &Object) -> Diagnosis {
     let (condition, name) = (claim.condition(replication::CONDITION), &claim.name);
-    if condition["status"] != "False" {
+    if condition.status != "False" {
         return Diagnosis::default();
     }
-    if cx.since(condition["lastTransitionTime"].time()) < SETTLE_SECONDS {
+    if cx.since(condition.last_transition_time) < SETTLE_SECONDS {
         return Diagnosis::progressing();
     }
     let degraded = || {
         Finding::new(Cause::VolumeDegraded, claim, format!("Claim {name:?} would not survive the loss of its node."))
     };
-    let finding = match condition["reason"].text() {
+    let finding = match condition.reason.as_str() {
         _ if is_unavailable(claim) => {
             let accept = format!("corten volume accept {}/{} --node NODE", word(&claim.namespace), word(name));
             Finding::new(Cause::VolumeMountFailed, claim, format!("No copy of claim {name:?} is known to be current."))
@@ -185,10 +187,15 @@ fn over_claim(claim: &Object, event: &Event) -> Finding {
             "If the size is expected and the disk has room, raise the claim, which frees no space: {}.",
             kubectl(claim, patch)
         ));
-    match claim.spec["storageClassName"].text() {
+    match claim.as_claim().spec.storage_class_name.or_empty() {
         "local-path" => finding,
         class => finding.next(format!("That needs allowVolumeExpansion in StorageClass {class:?}.")),
     }
+}
+
+/// Returns the size that a claim requests, as it is written.
+fn requested(claim: &Object) -> &str {
+    amount(&claim.as_claim().spec.resources.or_empty().requests, "storage").unwrap_or_default()
 }
 
 fn bytes(quantity: &str) -> Option<u64> {
@@ -206,11 +213,11 @@ fn missing_class(cx: &Context<'_>, claim: &Object, class: &str) -> Finding {
 
 /// Reports a claim for which its class has not provided a volume.
 pub(super) fn unprovisioned(cx: &Context<'_>, claim: &Object) -> Finding {
-    let name = claim.spec["storageClassName"].text();
+    let name = claim.as_claim().spec.storage_class_name.or_empty();
     let class = cx.get(STORAGE_CLASS, "", name).found();
     let is_stale = |event: &Event| class.is_some() && event.message.ends_with(&format!("{name:?} not found"));
     let event = cx.warnings(claim).iter().find(|event| !is_stale(event));
-    let provisioner = class.map_or("", |class| class.spec["provisioner"].text());
+    let provisioner = class.map_or("", |class| &class.as_class().provisioner);
     let summary = match provisioner {
         "kubernetes.io/no-provisioner" => {
             format!("StorageClass {name:?} creates no volumes, and none matches the claim.")
@@ -240,17 +247,17 @@ pub(super) fn unprovisioned(cx: &Context<'_>, claim: &Object) -> Finding {
 }
 
 fn request(claim: &Object) -> String {
-    let modes = text::list(claim.spec["accessModes"].items().iter().map(Json::text));
-    let (size, class) = (claim.spec["resources"]["requests"]["storage"].text(), claim.spec["storageClassName"].text());
+    let modes = text::list(claim.as_claim().spec.access_modes.or_empty());
+    let (size, class) = (requested(claim), claim.as_claim().spec.storage_class_name.or_empty());
     format!("claim {} requests {size}, {modes}, class {class:?}", claim.name)
 }
 
 pub(super) fn volume(volume: &Object) -> Diagnosis {
-    if volume.status["phase"] != "Failed" {
+    if volume.phase() != "Failed" {
         return Diagnosis::default();
     }
     Finding::new(Cause::ConditionFailed, volume, "The volume could not be reclaimed.")
-        .with(Source::Status, volume.status["message"].text())
+        .with(Source::Status, volume.as_volume().status.message.or_empty())
         .next(format!(
             "If its data is no longer needed, remove it yourself, then run `kubectl delete pv {}`.",
             word(&volume.name)

@@ -1,8 +1,9 @@
 //! Wording that the rules share: commands, durations and lists.
 
-use serde_json::Value;
+use corten_api::IntOrString;
+use serde::Serialize;
 
-use crate::object::{LabelMap, Object};
+use crate::object::Object;
 
 const MAX_TEXT_BYTES: usize = 1000;
 const MAX_LISTED: usize = 5;
@@ -91,11 +92,15 @@ pub(super) fn duration(seconds: i64) -> String {
     }
 }
 
-/// Returns a string or a number as it is written.
-pub(super) fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+/// Returns a port's name or number.
+pub(super) fn plain(port: &IntOrString) -> String {
+    match port {
+        IntOrString::Int(number) => number.to_string(),
+        IntOrString::String(name) => name.clone(),
+    }
 }
 
-pub(super) fn labels(map: &Value) -> LabelMap {
-    map.as_object().into_iter().flatten().map(|(key, value)| (key.clone(), plain(value))).collect()
+/// Quotes a small part of a spec.
+pub(super) fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).unwrap_or_default()
 }

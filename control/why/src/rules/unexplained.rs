@@ -3,7 +3,6 @@
 use super::ingresses::gateways;
 use super::text::{self, kubectl};
 use super::{Context, INGRESS, NODE, STUCK_SECONDS, conditions, probes, scope};
-use crate::json::Json;
 use crate::object::{Event, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};
 
@@ -62,10 +61,10 @@ pub(super) fn examine(cx: &Context<'_>, object: &Object) -> Option<Finding> {
 }
 
 fn condition(cx: &Context<'_>, object: &Object) -> Option<Finding> {
-    let bad = object.status["conditions"].items().iter().find(|condition| {
-        condition["status"] == "True"
-            && is_negative(condition["type"].text())
-            && cx.since(condition["lastTransitionTime"].time().or(object.created)) >= STUCK_SECONDS
+    let bad = object.conditions.iter().find(|condition| {
+        condition.status == "True"
+            && is_negative(&condition.type_)
+            && cx.since(condition.last_transition_time.or(object.created)) >= STUCK_SECONDS
     })?;
     (!scope::is_custom(&object.resource)).then(|| conditions::finding(object, bad).warning())
 }
@@ -96,5 +95,5 @@ fn event(cx: &Context<'_>, object: &Object) -> Option<Finding> {
 fn recovered(object: &Object) -> Option<jiff::Timestamp> {
     let good =
         conditions::POSITIVE.iter().chain(&["Complete", "ScalingActive"]).filter(|name| object.has_condition(name));
-    good.filter_map(|name| object.condition(name)["lastTransitionTime"].time()).chain(object.pod.ready_since).max()
+    good.filter_map(|name| object.condition(name).last_transition_time).chain(object.pod.ready_since).max()
 }

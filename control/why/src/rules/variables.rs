@@ -4,26 +4,26 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use corten_api::api::core::v1::EnvVar;
 
 use super::containers::Container;
 use super::log_causes::Explanation;
 use super::{CLAIM, Context, SERVICE, SETTLE_SECONDS, text};
-use crate::json::Json;
 use crate::log::has_any;
+use crate::optional::OrEmpty;
 
 const UNSET: [&str; 5] = ["not set", "unbound variable", "environment variable", "os.environ", "resolve placeholder"];
 const LOGIN_FAILURES: [&str; 5] =
     ["authentication failed", "access denied for", "wrongpass", "invalid password", "invalid header"];
 
-pub(super) fn find<'a>(container: Container<'a>, name: &str) -> Option<&'a Value> {
-    container.spec["env"].items().iter().rfind(|variable| variable["name"] == name)
+pub(super) fn find<'a>(container: Container<'a>, name: &str) -> Option<&'a EnvVar> {
+    container.env().iter().rfind(|variable| variable.name == name)
 }
 
 /// Explains a line of a log that quotes a reference to a variable as the spec has it.
 pub(super) fn unexpanded(container: Container<'_>, line: &str) -> Option<Explanation> {
-    let variables = container.spec["env"].items().iter();
-    let values = variables.map(|variable| (format!("variable {}", variable["name"].text()), variable["value"].text()));
+    let variables = container.env().iter();
+    let values = variables.map(|variable| (format!("variable {}", variable.name), variable.value.or_empty()));
     let words = container.command_line().take_while(|word| !word.ends_with("sh"));
     values.chain(words.map(|word| ("its command line".to_owned(), word))).find_map(|(place, value)| {
         let reference = references(value).find(|reference| references(line).any(|quoted| quoted == *reference))?;
@@ -49,12 +49,13 @@ pub(super) fn service_link(cx: &Context<'_>, container: Container<'_>, line: &st
     let address = text::between(line, "tcp://", ":");
     let is_bad_port = line.split(|c: char| !c.is_alphabetic()).any(|word| word == "port")
         && has_any(line, &["invalid port", "must be", "should be", "parse", "out of range"]);
-    if pod.spec["enableServiceLinks"] == false || address.is_none() && !is_bad_port {
+    if pod.as_pod().spec.enable_service_links == Some(false) || address.is_none() && !is_bad_port {
         return None;
     }
     let mut services = cx.list(SERVICE, &pod.namespace)?;
-    services
-        .retain(|it| it.spec["clusterIP"] != "None" && address.is_none_or(|address| it.spec["clusterIP"] == address));
+    services.retain(|it| {
+        !it.as_service().is_headless() && address.is_none_or(|address| it.as_service().cluster_ip() == address)
+    });
     let names = services.iter().map(|service| format!("{}_PORT", service.name.to_uppercase().replace('-', "_")));
     let names = text::list(names.filter(|name| find(container, name).is_none()));
     let problem = match services[..] {
@@ -66,16 +67,16 @@ pub(super) fn service_link(cx: &Context<'_>, container: Container<'_>, line: &st
 }
 
 fn secret_names(container: Container<'_>) -> BTreeSet<&str> {
-    let single = container.spec["env"].items().iter().map(|variable| &variable["valueFrom"]["secretKeyRef"]);
-    let whole = container.spec["envFrom"].items().iter().map(|source| &source["secretRef"]);
-    single.chain(whole).filter_map(|source| source["name"].as_str()).collect()
+    let single = container.env().iter().flat_map(|variable| &variable.value_from.or_empty().secret_key_ref);
+    let whole = container.spec.env_from.or_empty().iter().flat_map(|source| &source.secret_ref);
+    single.map(|secret| &*secret.name).chain(whole.map(|secret| &*secret.name)).collect()
 }
 
 /// Explains a failed login in a lowercase log by a Secret that is newer than a volume of the namespace.
 pub(super) fn changed_password(cx: &Context<'_>, container: Container<'_>, log: &str) -> Option<Explanation> {
     let namespace = &container.pod.namespace;
     let is_newer = |name: &&str| {
-        let modified = cx.get(("", "Secret"), namespace, name).found().and_then(|it| it.spec["modified"].time());
+        let modified = cx.get(("", "Secret"), namespace, name).found().and_then(|it| it.values()?.modified);
         let mut claims = cx.list(CLAIM, namespace).unwrap_or_default().into_iter();
         modified.is_some() && claims.any(|claim| cx.since(claim.created) > cx.since(modified) + SETTLE_SECONDS)
     };
@@ -97,9 +98,10 @@ pub(super) fn suspect_secrets(container: Container<'_>, log: &str) -> Option<Str
 
 /// Says where variables come from, if a lowercase log suggests that one is missing.
 pub(super) fn unset(container: Container<'_>, log: &str) -> Option<String> {
-    let sources = container.spec["envFrom"].items().iter();
-    let names =
-        text::list(sources.map(|source| source.get("secretRef").unwrap_or(&source["configMapRef"])["name"].text()));
+    let sources = container.spec.env_from.or_empty().iter();
+    let names = text::list(sources.filter_map(|source| {
+        source.secret_ref.as_ref().map(|secret| &secret.name).or(source.config_map_ref.as_ref().map(|map| &map.name))
+    }));
     (!names.is_empty() && has_any(log, &UNSET)).then(|| {
         format!(
             "envFrom needs one key for each variable in {names}: load a file with --from-env-file, not --from-file."

@@ -1,31 +1,28 @@
 //! Explains why an existing PersistentVolume does not bind to a claim.
 
-use corten_api::quantity::Quantity;
-use serde_json::Value;
-
 use super::text::{self, word};
 use super::{Context, VOLUME};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::{OrEmpty, quantity};
 use crate::report::{Finding, Source};
 use crate::snapshot::has_labels;
 
 /// Adds the differences of the volume that the claim names, or else of the free one that comes closest.
 pub(super) fn explain(cx: &Context<'_>, claim: &Object, finding: Finding) -> Finding {
-    let is_candidate = |volume: &&Object| match claim.spec["volumeName"].text() {
-        "" => volume.status["phase"] != "Bound",
+    let is_candidate = |volume: &&Object| match claim.as_claim().spec.volume_name.or_empty() {
+        "" => volume.phase() != "Bound",
         name => volume.name == name,
     };
     let volumes = cx.optionally(|| cx.list(VOLUME, "")).unwrap_or_default().into_iter().filter(is_candidate);
     let closest = volumes.map(|volume| (volume, differences(claim, volume))).min_by_key(|(volume, differences)| {
-        (!is_reserved_for_name(claim, volume), differences.len(), class(claim) != class(volume))
+        (!is_reserved_for_name(claim, volume), differences.len(), !has_same_class(claim, volume))
     });
     let Some((volume, differences)) = closest.filter(|(_, differences)| !differences.is_empty()) else {
         return finding;
     };
     let finding =
         finding.with(Source::Spec, format!("PersistentVolume {} {}", volume.name, differences.join(", and ")));
-    let is_own = volume.status["phase"] == "Released" && is_reserved_for_name(claim, volume);
+    let is_own = volume.phase() == "Released" && is_reserved_for_name(claim, volume);
     if is_own { Finding { next_step: release(volume), ..finding } } else { finding }
 }
 
@@ -38,31 +35,32 @@ pub(super) fn release(volume: &Object) -> String {
 }
 
 fn is_reserved_for_name(claim: &Object, volume: &Object) -> bool {
-    volume.spec["claimRef"]["name"] == *claim.name && volume.spec["claimRef"]["namespace"] == *claim.namespace
+    let reference = volume.as_volume().spec.claim_ref.or_empty();
+    reference.name.or_empty() == claim.name && reference.namespace.or_empty() == claim.namespace
 }
 
-fn class(object: &Object) -> &str {
-    object.spec["storageClassName"].text()
+fn has_same_class(claim: &Object, volume: &Object) -> bool {
+    claim.as_claim().spec.storage_class_name.or_empty() == volume.as_volume().spec.storage_class_name.or_empty()
 }
 
 fn differences(claim: &Object, volume: &Object) -> Vec<String> {
-    let size = |amounts: &Value| amounts["storage"].text().parse::<Quantity>().unwrap_or_default();
-    let capacity = size(&volume.spec["capacity"]);
-    let modes = volume.spec["accessModes"].items();
-    let is_released = volume.status["phase"] == "Released";
-    let is_taken = !is_released && volume.spec["claimRef"].is_object() && !is_reserved_for_name(claim, volume);
+    let (wanted, offered) = (&claim.as_claim().spec, &volume.as_volume().spec);
+    let capacity = quantity(&offered.capacity, "storage");
+    let modes = offered.access_modes.or_empty();
+    let is_released = volume.phase() == "Released";
+    let is_taken = !is_released && offered.claim_ref.is_some() && !is_reserved_for_name(claim, volume);
     let all = [
         (is_released, "is Released: its claimRef still names a deleted claim".to_owned()),
         (is_taken, "belongs to another claim".to_owned()),
-        (class(volume) != class(claim), format!("has class {:?}", class(volume))),
-        (capacity < size(&claim.spec["resources"]["requests"]), format!("has only {capacity}")),
+        (!has_same_class(claim, volume), format!("has class {:?}", offered.storage_class_name.or_empty())),
+        (capacity < quantity(&wanted.resources.or_empty().requests, "storage"), format!("has only {capacity}")),
         (
-            !claim.spec["accessModes"].items().iter().all(|mode| modes.contains(mode)),
-            format!("offers only {}", text::list(modes.iter().map(Json::text))),
+            !wanted.access_modes.or_empty().iter().all(|mode| modes.contains(mode)),
+            format!("offers only {}", text::list(modes)),
         ),
-        (volume.spec["volumeMode"] != claim.spec["volumeMode"], "has another volumeMode".to_owned()),
+        (offered.volume_mode != wanted.volume_mode, "has another volumeMode".to_owned()),
         (
-            !has_labels(&volume.labels, &text::labels(&claim.spec["selector"]["matchLabels"])),
+            !has_labels(&volume.labels, wanted.selector.or_empty().match_labels.or_empty()),
             "lacks the labels of the claim's selector".to_owned(),
         ),
     ];

@@ -3,39 +3,40 @@
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, DAEMON_SET, POD, REPLICA_SET, REPLICATION_CONTROLLER, SETTLE_SECONDS, STATEFUL_SET, admission};
-use crate::json::Json;
 use crate::log::has_any;
 use crate::object::{LabelMap, Object, RECENT_SECONDS};
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 
 pub(super) fn deployment<'a>(cx: &Context<'a>, deployment: &'a Object) -> Diagnosis {
     let sets = cx.owned(REPLICA_SET, deployment, &match_labels(deployment)).unwrap_or_default();
     let mut diagnosis = cx.examine_all(sets.iter().copied());
-    let count = |field: &str| deployment.status[field].int_or(0);
-    let finished: i64 = sets.iter().map(|set| set.spec["finishedPods"].int_or(0)).sum();
-    let desired = (deployment.spec["replicas"].int_or(1) - finished).max(0);
-    let updated = count("updatedReplicas");
-    let is_observed = count("observedGeneration") >= deployment.generation;
-    let is_updating = updated < desired || count("replicas") > updated;
-    diagnosis.is_progressing |= !is_observed || is_updating || count("availableReplicas") < desired;
-    let progress = format!("{updated} of {desired} replicas are updated, {} available", count("availableReplicas"));
+    let (spec, status) = (&deployment.as_workload().spec, &deployment.as_workload().status);
+    let finished: i64 = sets.iter().map(|set| set.as_workload().finished_pods).sum();
+    let desired = (spec.replicas.unwrap_or(1) - finished).max(0);
+    let updated = status.updated_replicas;
+    let is_observed = status.observed_generation >= deployment.generation;
+    let is_updating = updated < desired || status.replicas > updated;
+    diagnosis.is_progressing |= !is_observed || is_updating || status.available_replicas < desired;
+    let progress = format!("{updated} of {desired} replicas are updated, {} available", status.available_replicas);
     let rollout = |verb: &str| kubectl(deployment, format!("rollout {verb} {}", text::name(deployment)));
     let progressing = deployment.condition("Progressing");
-    if deployment.spec["paused"] == true && is_updating && is_observed {
+    if spec.paused && is_updating && is_observed {
         diagnosis.add(
             Finding::new(Cause::RolloutPaused, deployment, "The rollout is paused with changes pending.")
                 .warning()
                 .with(Source::Status, progress)
                 .next(format!("Resume it: {}.", rollout("resume"))),
         );
-    } else if diagnosis.has_errors() && count("replicas") > updated {
+    } else if diagnosis.has_errors() && status.replicas > updated {
         // Only a revision that has no failures of its own is worth returning to.
-        let is_working = |set: &&'a Object| set.status["readyReplicas"].int_or(0) > 0 && !cx.examine(set).has_errors();
+        let is_working =
+            |set: &&'a Object| set.as_workload().status.ready_replicas > 0 && !cx.examine(set).has_errors();
         let newest = sets.iter().max_by_key(|set| set.created).map(|set| &set.uid);
         let has_fallback = sets.iter().filter(|set| Some(&set.uid) != newest).any(is_working);
         return diagnosis.map(|finding| {
             let mut finding = finding.with(Source::Status, format!("this blocks the rollout: {progress}"));
-            if count("availableReplicas") >= desired && may_need_room(&finding) {
+            if status.available_replicas >= desired && may_need_room(&finding) {
                 let change = "If an old pod is in the way, let it stop first with maxSurge: 0 and maxUnavailable: 1";
                 finding = finding
                     .with(Source::Spec, "the old pods keep their nodes, ports and resources until a new one is ready")
@@ -46,7 +47,7 @@ pub(super) fn deployment<'a>(cx: &Context<'a>, deployment: &'a Object) -> Diagno
     } else if !diagnosis.has_errors()
         && is_observed
         && (finished == 0 || diagnosis.is_progressing)
-        && progressing["reason"] == "ProgressDeadlineExceeded"
+        && progressing.reason == "ProgressDeadlineExceeded"
     {
         diagnosis.add(
             Finding::new(Cause::RolloutStuck, deployment, "The rollout has not progressed within its deadline.")
@@ -70,17 +71,17 @@ fn may_need_room(finding: &Finding) -> bool {
 /// Examines a ReplicaSet, ReplicationController, StatefulSet or DaemonSet.
 pub(super) fn pod_set<'a>(cx: &Context<'a>, set: &'a Object) -> Diagnosis {
     let Some(pods) = cx.owned(POD, set, &match_labels(set)) else { return Diagnosis::default() };
-    let desired = if set.kind() == DAEMON_SET { &set.status["desiredNumberScheduled"] } else { &set.spec["replicas"] };
-    // These have ended as their options allow, and are not replaced.
-    let ended = set.spec["finishedPods"].int_or(0);
-    let desired = usize::try_from(desired.int_or(0) - ended).unwrap_or(0);
+    let (spec, status) = (&set.as_workload().spec, &set.as_workload().status);
+    let desired = if set.kind() == DAEMON_SET { status.desired_number_scheduled } else { spec.replicas.unwrap_or(0) };
+    let ended = set.as_workload().finished_pods;
+    let desired = usize::try_from(desired - ended).unwrap_or(0);
     let (finished, live): (Vec<&Object>, Vec<&Object>) =
         pods.iter().partition(|pod| pod.pod.is_finished && pod.deleted.is_none());
     let mut diagnosis = cx.examine_all(live.iter().copied());
     let is_waiting = diagnosis.is_progressing;
     let failed = finished.into_iter().filter(|pod| !is_displaced(pod));
     let (given_up, replaced): (Vec<&Object>, Vec<&Object>) =
-        failed.partition(|pod| ended > 0 && pod.status["reason"].is_null());
+        failed.partition(|pod| ended > 0 && pod.as_pod().status.reason.is_none());
     diagnosis.merge(cx.examine_all(given_up));
     // Failed pods stay after they have been replaced.
     let recent = replaced.into_iter().filter(|pod| cx.since(last_change(pod)) < RECENT_SECONDS);
@@ -88,10 +89,10 @@ pub(super) fn pod_set<'a>(cx: &Context<'a>, set: &'a Object) -> Diagnosis {
     diagnosis.is_progressing |= live.iter().filter(|pod| pod.pod.ready_since.is_some()).count() < desired;
     if live.iter().filter(|pod| pod.deleted.is_none()).count() < desired {
         let failure = set.condition("ReplicaFailure");
-        let message = failure["message"].text();
+        let message = failure.message.as_str();
         let finding = match set.kind() {
             REPLICA_SET | REPLICATION_CONTROLLER => {
-                (failure["status"] == "True").then(|| admission::rejection(set, message).with(Source::Status, message))
+                (failure.status == "True").then(|| admission::rejection(set, message).with(Source::Status, message))
             }
             _ => admission::from_events(cx, set, &pods),
         };
@@ -100,9 +101,8 @@ pub(super) fn pod_set<'a>(cx: &Context<'a>, set: &'a Object) -> Diagnosis {
             |finding: &Finding| finding.cause == Cause::MissingServiceAccount && cx.since(set.created) < SETTLE_SECONDS;
         diagnosis.findings.extend(finding.filter(|finding| !is_early(finding)));
         // After a change, the controller first creates the pods and then updates the status.
-        let reported = set.status["replicas"].int_or(set.status["currentNumberScheduled"].int_or(0));
-        let is_settled = set.status["observedGeneration"].int_or(0) >= set.generation
-            && usize::try_from(reported).is_ok_and(|count| count < desired);
+        let is_settled = status.observed_generation >= set.generation
+            && usize::try_from(status.replicas).is_ok_and(|count| count < desired);
         if is_settled && !is_waiting && !diagnosis.has_findings() {
             diagnosis.findings.extend(stalled(cx, set, &pods));
         }
@@ -127,13 +127,12 @@ pub(super) fn pod_set<'a>(cx: &Context<'a>, set: &'a Object) -> Diagnosis {
 
 /// Reports pods that the update strategy of a StatefulSet or DaemonSet keeps on an earlier template.
 fn held_update(set: &Object, desired: usize) -> Option<Finding> {
-    let strategy = &set.spec["updateStrategy"];
-    let is_manual = strategy["type"] == "OnDelete" || strategy["rollingUpdate"]["partition"].int_or(0) > 0;
-    let updated = set.status["updatedReplicas"].int_or(set.status["updatedNumberScheduled"].int_or(0));
-    (is_manual && usize::try_from(updated).is_ok_and(|updated| updated < desired)).then(|| {
+    let strategy = set.as_workload().spec.update_strategy.as_ref()?;
+    let updated = set.as_workload().status.updated_replicas;
+    (strategy.is_manual && usize::try_from(updated).is_ok_and(|updated| updated < desired)).then(|| {
         Finding::new(Cause::RolloutPaused, set, "The updateStrategy keeps pods on an earlier template.")
             .warning()
-            .with(Source::Spec, format!("updateStrategy: {strategy}"))
+            .with(Source::Spec, format!("updateStrategy: {}", strategy.json))
             .with(Source::Status, format!("{updated} of {desired} pods are updated"))
             .next(text::edit(set, "To update them all, use RollingUpdate without a partition"))
     })
@@ -143,7 +142,7 @@ fn held_update(set: &Object, desired: usize) -> Option<Finding> {
 pub(super) fn stalled(cx: &Context<'_>, owner: &Object, pods: &[&Object]) -> Option<Finding> {
     let changes = pods.iter().map(|pod| last_change(pod).max(pod.pod.ready_since));
     let seconds = cx.since(changes.fold(owner.created, Ord::max));
-    (seconds >= RECENT_SECONDS + owner.spec["minReadySeconds"].int_or(0)).then(|| {
+    (seconds >= RECENT_SECONDS + owner.as_workload().spec.min_ready_seconds).then(|| {
         Finding::new(Cause::NotProgressing, owner, "Pods are missing, and the controller does not create them.")
             .warning()
             .with(Source::Status, format!("no pod has changed for {}", text::duration(seconds)))
@@ -157,12 +156,12 @@ pub(super) fn stalled(cx: &Context<'_>, owner: &Object, pods: &[&Object]) -> Opt
 
 /// Whether a pod ended because its node shut down or its network went away, and not through a fault.
 fn is_displaced(pod: &Object) -> bool {
-    ["Terminated", "NodeShutdown", "NetworkOwnerLost"].contains(&pod.status["reason"].text())
+    ["Terminated", "NodeShutdown", "NetworkOwnerLost"].contains(&pod.as_pod().status.reason.or_empty())
 }
 
 /// A StatefulSet may keep a pod that is not ready, even after its template is corrected.
 fn outdated_pods(set: &Object, pods: &[&Object], diagnosis: Diagnosis) -> Diagnosis {
-    let revision = set.status["updateRevision"].text();
+    let revision = set.as_workload().status.update_revision.as_str();
     let is_outdated = |pod: &&&Object| pod.labels.get("controller-revision-hash").is_some_and(|hash| hash != revision);
     diagnosis.map(|finding| {
         match pods.iter().filter(is_outdated).find(|pod| finding.path.first() == Some(&pod.reference())) {
@@ -178,25 +177,12 @@ fn outdated_pods(set: &Object, pods: &[&Object], diagnosis: Diagnosis) -> Diagno
 }
 
 pub(super) fn last_change(pod: &Object) -> Option<jiff::Timestamp> {
-    pod.status["conditions"]
-        .items()
-        .iter()
-        .map(|condition| condition["lastTransitionTime"].time())
-        .max()
-        .flatten()
-        .or(pod.created)
+    pod.conditions.iter().map(|condition| condition.last_transition_time).max().flatten().or(pod.created)
 }
 
 /// Returns labels that all dependents have. They are equal for the ReplicaSets of a Deployment, which share one read.
 pub(super) fn match_labels(owner: &Object) -> LabelMap {
-    let selector = &owner.spec["selector"];
-    let mut labels =
-        text::labels(if owner.kind() == REPLICATION_CONTROLLER { selector } else { &selector["matchLabels"] });
+    let mut labels = owner.as_workload().match_labels().clone();
     labels.remove("pod-template-hash");
     labels
-}
-
-/// Returns the labels of a workload's pod template.
-pub(super) fn pod_labels(workload: &Object) -> LabelMap {
-    text::labels(&workload.spec.get("jobTemplate").unwrap_or(&workload.spec)["template"]["labels"])
 }

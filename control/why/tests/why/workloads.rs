@@ -69,6 +69,25 @@ async fn custom_resources_may_have_any_status_and_owners() {
 }
 
 #[tokio::test]
+async fn an_object_that_cannot_be_decoded_is_named_and_hides_no_other() {
+    let crashing = pod("", "state: {terminated: {exitCode: 1}}");
+    let ingress = "Ingress i spec: {defaultBackend: {service: {name: odd, port: {number: 80}}}}";
+    for (odd, resource) in [
+        ("Service odd spec: {ports: private}", "services"),
+        ("Deployment odd spec: {replicas: private}", "deployments"),
+        ("Pod odd spec: {containers: private}", "pods"),
+        ("Pod odd spec: {hostNetwork: private}", "pods"),
+    ] {
+        check(&[odd], "Unknown").await;
+        let report = examine(&["Namespace demo spec: {}", odd, &crashing]).await;
+        assert_eq!(report.items[0].findings[0].object.name, "p", "{report:#?}");
+        assert_eq!(report.incomplete, [format!("cannot read {resource} in namespace demo: odd cannot be decoded")]);
+    }
+    check(&[ingress, "Service odd spec: {ports: private}"], "Unknown").await;
+    check(&["Widget w status: {conditions: [7, {type: Ready, status: false, message: [a]}]}"], "ConditionFailed").await;
+}
+
+#[tokio::test]
 async fn replicas_are_merged_and_a_rare_cause_is_not_lost() {
     let replica = |number: u32| {
         let reason = if number == 99 { "OOMKilled" } else { "Error" };

@@ -1,10 +1,8 @@
 //! Gateways and their routes.
 
-use serde_json::Value;
-
 use super::{controller, requests};
-use crate::json::Json;
-use crate::object::Object;
+use crate::object::{Object, RouteReference};
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::rules::finding::Diagnosis;
 use crate::rules::text::{self, kubectl};
@@ -25,17 +23,17 @@ pub(in crate::rules) fn route<'a>(cx: &Context<'a>, route: &'a Object) -> Diagno
         return Diagnosis::progressing();
     }
     let edit = kubectl(route, format!("edit {}", text::name(route)));
-    let backends = route.spec["rules"].items().iter().flat_map(|rule| rule["backendRefs"].items());
-    let services = backends.filter(|backend| is_kind(backend, "Service") && backend["weight"] != 0);
+    let (spec, status) = (&route.as_route().spec, &route.as_route().status);
+    let services = spec.backends().filter(|backend| is_kind(backend, "Service") && backend.weight != Some(0));
     let mut diagnosis = Diagnosis::default();
     for backend in services {
-        if let Lookup::Found(service) = cx.get(SERVICE, namespace(backend, route), backend["name"].text()) {
-            diagnosis.merge(services::backend(cx, service, backend["port"].as_i64()));
+        if let Lookup::Found(service) = cx.get(SERVICE, namespace(backend, route), &backend.name) {
+            diagnosis.merge(services::backend(cx, service, backend.port));
         }
     }
-    let parents = route.status["parents"].items();
-    for condition in parents.iter().flat_map(|parent| parent["conditions"].items()) {
-        let (cause, summary) = match (condition["type"].text(), condition["status"].text()) {
+    let parents = status.parents.or_empty();
+    for condition in parents.iter().flat_map(|parent| parent.conditions.or_empty()) {
+        let (cause, summary) = match (condition.type_.as_str(), condition.status.as_str()) {
             ("Accepted", "False") => (Cause::IngressNotServed, "A Gateway does not accept the route."),
             ("PartiallyInvalid", "True") => (Cause::IngressNotServed, "Some of its rules are not served."),
             ("ResolvedRefs", "False") => (Cause::IngressBackendMissing, "The Gateway cannot use a backend."),
@@ -47,9 +45,9 @@ pub(in crate::rules) fn route<'a>(cx: &Context<'a>, route: &'a Object) -> Diagno
                 .next(format!("Remove the cause that the condition names, or change the route: {edit}.")),
         );
     }
-    let has_status = |reference: &Value| parents.iter().any(|parent| parent["parentRef"]["name"] == reference["name"]);
-    for reference in route.spec["parentRefs"].items().iter().filter(|it| is_kind(it, "Gateway") && !has_status(it)) {
-        let name = reference["name"].text();
+    let has_status = |reference: &RouteReference| parents.iter().any(|parent| parent.parent_ref.name == reference.name);
+    for reference in spec.parent_refs.iter().filter(|it| is_kind(it, "Gateway") && !has_status(it)) {
+        let name = reference.name.as_str();
         let namespace = namespace(reference, route);
         if let Lookup::Missing = cx.get((GROUP, "Gateway"), namespace, name) {
             diagnosis.add(
@@ -66,10 +64,10 @@ pub(in crate::rules) fn route<'a>(cx: &Context<'a>, route: &'a Object) -> Diagno
 }
 
 /// `kind` is also the default of the reference.
-fn is_kind(reference: &Value, kind: &str) -> bool {
-    reference["kind"].as_str().is_none_or(|named| named == kind)
+fn is_kind(reference: &RouteReference, kind: &str) -> bool {
+    reference.kind.as_deref().is_none_or(|named| named == kind)
 }
 
-fn namespace<'a>(reference: &'a Value, route: &'a Object) -> &'a str {
-    reference["namespace"].as_str().unwrap_or(&route.namespace)
+fn namespace<'a>(reference: &'a RouteReference, route: &'a Object) -> &'a str {
+    reference.namespace.as_deref().unwrap_or(&route.namespace)
 }

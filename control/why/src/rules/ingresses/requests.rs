@@ -1,7 +1,7 @@
 //! Routes whose real requests keep failing, as the nodes' proxies report them.
 
-use crate::json::Json;
 use crate::object::{Event, Object};
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::rules::finding::Diagnosis;
 use crate::rules::text::{self, kubectl, word};
@@ -65,11 +65,13 @@ fn wrong_protocol(route: &Object, event: &Event, service: &str) -> Finding {
 
 /// An annotation applies to all backends of a route, and would break those that work.
 fn has_several_backends(route: &Object) -> bool {
-    let backends = route.spec["rules"].items().iter().flat_map(|rule| {
-        rule["http"]["paths"].items().iter().map(|path| &path["backend"]).chain(rule["backendRefs"].items())
-    });
-    let mut backends = backends.chain(route.spec.get("defaultBackend"));
-    backends.next().is_some_and(|first| backends.any(|backend| backend != first))
+    fn differ<T: PartialEq>(mut backends: impl Iterator<Item = T>) -> bool {
+        backends.next().is_some_and(|first| backends.any(|backend| backend != first))
+    }
+
+    let ingress = route.as_ingress();
+    differ(ingress.paths().map(|path| &path.backend).chain(&ingress.spec.default_backend))
+        || differ(route.as_route().spec.backends())
 }
 
 fn not_found(route: &Object, service: &str) -> Finding {
@@ -92,15 +94,15 @@ fn failing(route: &Object, event: &Event, namespace: &str, service: &str) -> Fin
     let summary = problem.map_or_else(|| format!("{start}."), |problem| format!("{start}: {problem}."));
     let mut finding = Finding::new(Cause::RequestsFailing, route, summary).next(advice);
     if event.message.contains("status 404") {
-        let paths = route.spec["rules"].items().iter().flat_map(|rule| rule["http"]["paths"].items());
-        let paths = paths.map(|path| format!("path {} ({})", path["path"].text(), path["pathType"].text()));
+        let paths =
+            route.as_ingress().paths().map(|path| format!("path {} ({})", path.path.or_empty(), path.path_type));
         finding = finding.with(Source::Spec, text::list(paths));
     }
-    let annotations = route.spec["annotations"].as_object().into_iter().flatten();
+    let annotations = route.as_ingress().annotations.iter();
     for (key, value) in annotations
         .filter(|(key, _)| key.split_once('/').is_some_and(|(_, name)| advice.contains(name) && name.contains('-')))
     {
-        finding = finding.with(Source::Spec, format!("{key}: {}", value.text()));
+        finding = finding.with(Source::Spec, format!("{key}: {value}"));
     }
     if service.is_empty() {
         return finding;

@@ -1,8 +1,8 @@
 //! Data that is not on the volume meant for it.
 
 use super::{Mistake, finding};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::rules::containers::Container;
 use crate::rules::mounts::Mount;
@@ -18,14 +18,15 @@ const DATABASES: [(&str, &str); 4] = [
 const SAVE_FIRST: &str = "First copy any data out of the pod, because a change replaces it.";
 
 pub(super) fn pod(cx: &Context<'_>, pod: &Object) -> Vec<Mistake> {
-    let uses = Container::all(pod).flat_map(|it| ["volumeMounts", "volumeDevices"].map(|field| it.spec[field].items()));
-    let used: Vec<&str> = uses.flatten().map(|mount| mount["name"].text()).collect();
-    let unused = pod.spec["volumes"].items().iter().filter(|volume| !used.contains(&volume["name"].text()));
-    let unused = unused.filter(|_| pod.status["phase"] == "Running").map(|volume| {
-        let summary = format!("No container mounts volume {}.", volume["name"]);
+    let mounts = Container::all(pod).flat_map(|it| it.spec.volume_mounts.or_empty()).map(|mount| mount.name.as_str());
+    let devices = Container::all(pod).flat_map(|it| it.spec.volume_devices.or_empty()).map(|device| &*device.name);
+    let used: Vec<&str> = mounts.chain(devices).collect();
+    let unused = pod.as_pod().spec.volumes.or_empty().iter().filter(|volume| !used.contains(&volume.name.as_str()));
+    let unused = unused.filter(|_| pod.phase() == "Running").map(|volume| {
+        let summary = format!("No container mounts volume {:?}.", volume.name);
         let finding = finding(pod, summary, "no volumeMounts entry has its name");
         let step = text::edit(pod, "Add it to volumeMounts");
-        match volume["persistentVolumeClaim"].is_object() {
+        match volume.persistent_volume_claim.is_some() {
             true => Mistake::Likely(ephemeral(finding).next(step)),
             false => Mistake::Possible(finding.next(step)),
         }
@@ -42,10 +43,10 @@ fn ephemeral(finding: Finding) -> Finding {
 }
 
 fn database(container: Container<'_>) -> Option<Mistake> {
-    let image = container.spec["image"].text().trim_start_matches("docker.io/").trim_start_matches("library/");
-    let is_default = container.command_line().next().is_none() && container.spec["envFrom"].is_null();
+    let image = container.spec.image.or_empty().trim_start_matches("docker.io/").trim_start_matches("library/");
+    let is_default = container.command_line().next().is_none() && container.spec.env_from.is_none();
     let directory = match variables::find(container, "PGDATA") {
-        Some(variable) => variable["value"].as_str().filter(|value| !value.contains('$'))?,
+        Some(variable) => variable.value.as_deref().filter(|value| !value.contains('$'))?,
         None => DATABASES.iter().find(|(name, _)| is_default && image.split([':', '@']).next() == Some(name))?.1,
     };
     // A sidecar may share the variables of the database.
@@ -67,7 +68,7 @@ fn written(cx: &Context<'_>, container: Container<'_>) -> Option<Mistake> {
 }
 
 fn is_persistent(mount: &Mount<'_>) -> bool {
-    !mount.is_projection() && mount.volume["emptyDir"].is_null()
+    !mount.is_projection() && mount.volume.empty_dir.is_none()
 }
 
 fn not_persistent(container: Container<'_>, summary: &str) -> Finding {
@@ -86,18 +87,19 @@ pub(super) fn claim(cx: &Context<'_>, claim: &Object) -> Vec<Mistake> {
     let is_unused = || {
         cx.list(POD, &claim.namespace).is_some_and(|pods| !pods.iter().any(|pod| pod.pod.claims.contains(&claim.name)))
     };
-    let class = format!("storageClassName: {}", claim.spec["storageClassName"].text());
+    let class = format!("storageClassName: {}", claim.as_claim().spec.storage_class_name.or_empty());
     let mut mistakes = Vec::new();
-    if claim.status["phase"] == "Pending" && is_unused() {
+    if claim.phase() == "Pending" && is_unused() {
         let finding = finding(claim, "No pod uses the claim, and its class may wait for the first that does.", &class);
         mistakes.push(Mistake::Possible(finding.next("Start a pod that mounts it.")));
     }
     let is_twin = |volume: &&Object| {
-        volume.status["phase"] == "Available"
-            && volume.spec["storageClassName"].text() != claim.spec["storageClassName"].text()
+        volume.phase() == "Available"
+            && volume.as_volume().spec.storage_class_name.or_empty()
+                != claim.as_claim().spec.storage_class_name.or_empty()
             && cx.since(volume.created).abs_diff(cx.since(claim.created)) < 60
     };
-    if claim.spec["volumeName"] == format!("pvc-{}", claim.uid)
+    if claim.as_claim().spec.volume_name.or_empty() == format!("pvc-{}", claim.uid)
         && let Some(volume) = cx.list(VOLUME, "").unwrap_or_default().into_iter().find(is_twin)
     {
         let summary =
@@ -109,9 +111,10 @@ pub(super) fn claim(cx: &Context<'_>, claim: &Object) -> Vec<Mistake> {
 }
 
 pub(super) fn volume(volume: &Object) -> Option<Mistake> {
-    (volume.status["phase"] == "Released" && volume.spec["persistentVolumeReclaimPolicy"] == "Retain").then(|| {
-        let summary = "The volume is still reserved for a deleted claim, so no other can use it.";
-        let setting = format!("claimRef: {}", volume.spec["claimRef"]["name"].text());
-        Mistake::Likely(finding(volume, summary, setting).next(volume_binding::release(volume)))
-    })
+    (volume.phase() == "Released" && volume.as_volume().spec.persistent_volume_reclaim_policy.or_empty() == "Retain")
+        .then(|| {
+            let summary = "The volume is still reserved for a deleted claim, so no other can use it.";
+            let setting = format!("claimRef: {}", volume.as_volume().spec.claim_ref.or_empty().name.or_empty());
+            Mistake::Likely(finding(volume, summary, setting).next(volume_binding::release(volume)))
+        })
 }

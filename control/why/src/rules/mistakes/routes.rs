@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use corten_api::api::networking::v1::HTTPIngressPath;
 
 use super::{Mistake, finding};
-use crate::json::Json;
 use crate::log::has_any;
 use crate::object::Object;
+use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding};
 use crate::rules::ingresses::controller;
 use crate::rules::{Context, POD, text};
@@ -16,24 +16,23 @@ use crate::snapshot::selector;
 const KEEP_REST: &str = "Remove it, or use the path /PREFIX(/|$)(.*), of type ImplementationSpecific, with /$2";
 
 pub(super) fn ingress(cx: &Context<'_>, ingress: &Object) -> Vec<Mistake> {
-    let paths = ingress.spec["rules"].items().iter().flat_map(|rule| rule["http"]["paths"].items());
     let ignored = controller::current_events(cx, ingress).into_iter().filter(|it| it.reason == "AnnotationIgnored");
     let ignored = ignored.map(|event| {
         let finding = Finding::new(Cause::SuspectSetting, ingress, "An annotation has no effect.").warning();
         Mistake::Possible(finding.with_event(Some(event)).next(text::edit_object(ingress, "Correct or remove it")))
     });
     let others = unused_certificate(ingress).into_iter().chain(old_prefix(ingress));
-    paths.filter_map(|rule| path(ingress, rule)).chain(ignored).chain(others).collect()
+    ingress.as_ingress().paths().filter_map(|rule| path(ingress, rule)).chain(ignored).chain(others).collect()
 }
 
 fn annotation<'a>(ingress: &'a Object, name: &str) -> Option<&'a str> {
     let mut prefixes = ["ingress.corten.dev", "nginx.ingress.kubernetes.io"].into_iter();
-    prefixes.find_map(|prefix| ingress.spec["annotations"][format!("{prefix}/{name}")].as_str())
+    prefixes.find_map(|prefix| ingress.as_ingress().annotations.get(&format!("{prefix}/{name}")).map(String::as_str))
 }
 
-fn path(ingress: &Object, rule: &Value) -> Option<Mistake> {
-    let path = rule["path"].text();
-    let kind = rule["pathType"].text();
+fn path(ingress: &Object, rule: &HTTPIngressPath) -> Option<Mistake> {
+    let path = rule.path.or_empty();
+    let kind = rule.path_type.as_str();
     let report = |summary: String, change: &str| {
         finding(ingress, summary, format!("path: {path}, pathType: {kind}")).next(text::edit_object(ingress, change))
     };
@@ -58,10 +57,18 @@ fn path(ingress: &Object, rule: &Value) -> Option<Mistake> {
 }
 
 fn unused_certificate(ingress: &Object) -> Option<Mistake> {
-    let secured: Vec<&str> =
-        ingress.spec["tls"].items().iter().flat_map(|tls| tls["hosts"].items()).map(Json::text).collect();
+    let secured: Vec<&str> = ingress
+        .as_ingress()
+        .spec
+        .tls
+        .or_empty()
+        .iter()
+        .flat_map(|tls| tls.hosts.or_empty())
+        .map(String::as_str)
+        .collect();
     let covers = |name: &str, host: &str| name == host || name.strip_prefix('*').is_some_and(|end| host.ends_with(end));
-    let hosts: Vec<&str> = ingress.spec["rules"].items().iter().filter_map(|rule| rule["host"].as_str()).collect();
+    let hosts: Vec<&str> =
+        ingress.as_ingress().spec.rules.or_empty().iter().filter_map(|rule| rule.host.as_deref()).collect();
     let plain = hosts.iter().find(|host| !secured.is_empty() && !secured.iter().any(|name| covers(name, host)))?;
     let is_misspelled = secured.iter().any(|name| !hosts.iter().any(|host| covers(name, host)));
     let setting = format!("tls.hosts: {}", text::list(&secured));
@@ -71,7 +78,7 @@ fn unused_certificate(ingress: &Object) -> Option<Mistake> {
 }
 
 fn old_prefix(ingress: &Object) -> Option<Mistake> {
-    let mut keys = ingress.spec["annotations"].as_object()?.keys();
+    let mut keys = ingress.as_ingress().annotations.keys();
     let key = keys.find(|key| {
         key.strip_prefix("ingress.kubernetes.io/").is_some_and(|name| annotation(ingress, name).is_none())
     })?;
@@ -81,12 +88,12 @@ fn old_prefix(ingress: &Object) -> Option<Mistake> {
 
 /// Reports a selector that spans workloads, unless they look like versions of one application.
 pub(super) fn service(cx: &Context<'_>, service: &Object) -> Option<Mistake> {
-    let labels = text::labels(&service.spec["selector"]);
-    if labels.is_empty() || service.spec["clusterIP"] == "None" {
+    let labels = service.as_service().selector();
+    if labels.is_empty() || service.as_service().is_headless() {
         return None;
     }
-    let mut pods = cx.select(POD, &service.namespace, &labels)?;
-    let port = &service.spec["ports"][0];
+    let mut pods = cx.select(POD, &service.namespace, labels)?;
+    let port = service.as_service().ports().first()?;
     pods.retain(|pod| pod.pod.ready_since.is_some() && crate::rules::ports::target_number(port, pod).is_some());
     let workloads: BTreeSet<String> = pods.iter().filter_map(|pod| text::template(pod)).collect();
     let is_version = |pod: &&Object| {
@@ -95,7 +102,7 @@ pub(super) fn service(cx: &Context<'_>, service: &Object) -> Option<Mistake> {
     };
     (workloads.len() > 1).then(|| {
         let summary = format!("The Service spreads its traffic over several workloads: {}.", text::list(&workloads));
-        let finding = finding(service, summary, format!("selector: {}", selector(&labels)))
+        let finding = finding(service, summary, format!("selector: {}", selector(labels)))
             .next(text::edit_object(service, "If only one should get it, narrow the selector"));
         if pods.iter().any(is_version) { Mistake::Latent(finding) } else { Mistake::Likely(finding) }
     })

@@ -1,7 +1,6 @@
 //! The servers that a pod's variables name. Many programs do not log which of them they cannot reach.
 
 use super::Mistake;
-use crate::json::Json;
 use crate::object::Object;
 use crate::report::{Cause, Source};
 use crate::rules::connections::FailedConnection;
@@ -13,9 +12,9 @@ const MAX_SERVERS: usize = 10;
 
 pub(super) fn pod<'a>(cx: &Context<'a>, pod: &'a Object) -> Vec<Mistake> {
     let configured = Container::all(pod).filter(Container::has_run).flat_map(|container| {
-        container.spec["env"].items().iter().filter_map(move |variable| {
-            let name = variable["name"].text();
-            Some((container, name, FailedConnection::configured(name, variable["value"].as_str()?)?))
+        container.env().iter().filter_map(move |variable| {
+            let name = variable.name.as_str();
+            Some((container, name, FailedConnection::configured(name, variable.value.as_deref()?)?))
         })
     });
     let mut mistakes = Vec::new();

@@ -1,15 +1,14 @@
 //! Workloads that their own settings stop or slow down.
 
 use corten_api::quantity::Quantity;
-use serde_json::Value;
 
 use super::{Mistake, finding};
-use crate::json::Json;
 use crate::object::Object;
+use crate::optional::{OrEmpty, amount};
 use crate::report::{Cause, Source};
 use crate::rules::containers::Container;
 use crate::rules::text::{self, kubectl};
-use crate::rules::workloads::pod_labels;
+
 use crate::rules::{Context, SERVICE};
 use crate::snapshot::has_labels;
 
@@ -21,11 +20,12 @@ pub(super) fn pod(cx: &Context<'_>, pod: &Object) -> Vec<Mistake> {
 }
 
 fn throttled(cx: &Context<'_>, container: Container<'_>) -> Option<Mistake> {
-    let millis = |amounts: &Value| Some(amounts["cpu"].as_str()?.parse::<Quantity>().ok()?.millis());
+    let millis = |amount: Option<&str>| Some(amount?.parse::<Quantity>().ok()?.millis());
     let pod = container.pod;
-    let limit = millis(&container.spec["resources"]["limits"]).filter(|limit| *limit > 0)?;
+    let limit = millis(container.limit("cpu")).filter(|limit| *limit > 0)?;
     let metrics = cx.get(("metrics.k8s.io", "PodMetrics"), &pod.namespace, &pod.name).found()?;
-    let used = millis(&metrics.spec["containers"].items().iter().find(|it| it["name"] == container.name)?["usage"])?;
+    let usage = &metrics.as_metrics().containers.or_empty().iter().find(|it| it.name == container.name)?.usage;
+    let used = millis(amount(usage, "cpu"))?;
     (used.saturating_mul(100) / limit >= THROTTLED_PERCENT).then(|| {
         let finding = container.finding(Cause::CpuThrottled, format!("is slowed down by its CPU limit of {limit}m"));
         let step = text::edit(pod, "Raise or remove resources.limits.cpu");
@@ -35,12 +35,12 @@ fn throttled(cx: &Context<'_>, container: Container<'_>) -> Option<Mistake> {
 
 pub(super) fn stopped(workload: &Object) -> Option<Mistake> {
     let name = text::name(workload);
-    if workload.spec["suspend"] == true {
+    if workload.as_workload().spec.suspend {
         let resume = kubectl(workload, format!(r#"patch {name} -p '{{"spec":{{"suspend":false}}}}'"#));
         let finding = finding(workload, "It is suspended, so it starts no pods.", "suspend: true");
         return Some(Mistake::Latent(finding.next(format!("To resume it: {resume}."))));
     }
-    (workload.spec["replicas"] == 0).then(|| {
+    (workload.as_workload().spec.replicas == Some(0)).then(|| {
         let step = format!("To start it: {}.", kubectl(workload, format!("scale {name} --replicas=1")));
         Mistake::Latent(finding(workload, "It is scaled to 0, so it runs no pods.", "replicas: 0").next(step))
     })
@@ -48,11 +48,13 @@ pub(super) fn stopped(workload: &Object) -> Option<Mistake> {
 
 /// Reports a StatefulSet whose pods have no names under the headless Service that selects them.
 pub(super) fn service_name(cx: &Context<'_>, set: &Object) -> Option<Mistake> {
-    let name = set.spec["serviceName"].text();
+    let name = set.as_workload().spec.service_name.as_str();
     let mut headless = cx.list(SERVICE, &set.namespace)?;
     headless.retain(|service| {
-        let selector = text::labels(&service.spec["selector"]);
-        service.spec["clusterIP"] == "None" && !selector.is_empty() && has_labels(&pod_labels(set), &selector)
+        let selector = service.as_service().selector();
+        service.as_service().is_headless()
+            && !selector.is_empty()
+            && has_labels(set.as_workload().pod_labels(), selector)
     });
     let summary =
         format!("Its pods have no DNS names, because serviceName {name:?} is no headless Service that selects them.");
@@ -62,13 +64,16 @@ pub(super) fn service_name(cx: &Context<'_>, set: &Object) -> Option<Mistake> {
             .next("Create a Service of that name with clusterIP: None, and use the hosts POD.SERVICE.");
     match () {
         () if headless.iter().any(|service| service.name == name) => None,
-        () if headless.is_empty() => (set.spec["replicas"].int_or(1) > 1).then_some(Mistake::Latent(finding)),
+        () if headless.is_empty() => {
+            (set.as_workload().spec.replicas.unwrap_or(1) > 1).then_some(Mistake::Latent(finding))
+        }
         () => Some(Mistake::Likely(finding)),
     }
 }
 
 pub(super) fn cron_job(cron: &Object) -> Option<Mistake> {
-    let schedule = cron.spec["schedule"].text();
+    let (spec, status) = (&cron.as_workload().spec, &cron.as_workload().status);
+    let schedule = &spec.schedule;
     let mut fields = schedule.split_whitespace();
     let minute = fields.next().unwrap_or_default();
     let hour = fields.next().unwrap_or("*");
@@ -76,8 +81,8 @@ pub(super) fn cron_job(cron: &Object) -> Option<Mistake> {
         finding(cron, summary, format!("schedule: {schedule}")).next(text::edit(cron, change))
     };
     Some(match () {
-        () if cron.spec["suspend"] == true => stopped(cron)?,
-        () if cron.spec["startingDeadlineSeconds"] == 0 => Mistake::Likely(report(
+        () if spec.suspend => stopped(cron)?,
+        () if spec.starting_deadline_seconds == Some(0) => Mistake::Likely(report(
             "Every run is too late, because startingDeadlineSeconds is 0.",
             "Raise or remove it",
         )),
@@ -85,11 +90,11 @@ pub(super) fn cron_job(cron: &Object) -> Option<Mistake> {
             "The schedule runs every minute of its hours, because its first field is *.",
             "To run once in each of those hours, begin it with 0",
         )),
-        () if cron.status["active"].items().len() > 1 => Mistake::Likely(report(
+        () if status.active > 1 => Mistake::Likely(report(
             "Its runs overlap, because each takes longer than the interval and concurrencyPolicy allows that.",
             "Set concurrencyPolicy to Forbid, and limit the Jobs with activeDeadlineSeconds",
         )),
-        () if cron.status["lastScheduleTime"].is_null() && cron.spec["timeZone"].is_null() && hour != "*" => {
+        () if status.last_schedule_time.is_none() && spec.time_zone.is_none() && hour != "*" => {
             Mistake::Latent(report("It has not run yet, and its schedule has no timeZone.", "For local time, set one"))
         }
         () => return None,
