@@ -20,10 +20,10 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::log::LogTail;
+use crate::log::{Log, LogTail};
 use crate::object::{Decoder, Event, Page};
 use crate::report::Report;
-use crate::snapshot::{Data, Failure, Listing, Log, Need, Snapshot, View};
+use crate::snapshot::{Data, Failure, Listing, Need, Snapshot, View};
 use crate::{Facts, Subject, rules};
 
 const TIMEOUT: Duration = Duration::from_secs(20);

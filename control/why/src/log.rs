@@ -98,6 +98,19 @@ const ROUTINE: [&str; 20] = [
 const MIN_SERIES: usize = 3;
 const MAX_GAP: usize = 5;
 
+/// A request for the end of a container's log.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Log {
+    pub(crate) namespace: String,
+    pub(crate) pod: String,
+    /// Empty for the only or the default one.
+    pub(crate) container: String,
+    pub(crate) previous: bool,
+    /// The greatest age of its lines.
+    pub(crate) since_seconds: Option<u32>,
+    pub(crate) node: String,
+}
+
 /// The end of a log.
 pub(crate) struct LogTail {
     lines: Vec<String>,
@@ -220,5 +233,13 @@ fn clean(line: &str) -> String {
     for part in parts {
         text += part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';').strip_prefix('m').unwrap_or(part);
     }
-    crate::rules::cut(&text, MAX_LINE_BYTES)
+    cut(&text, MAX_LINE_BYTES)
+}
+
+pub(crate) fn cut(text: &str, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
+        text.to_owned()
+    } else {
+        format!("{}…", &text[..text.floor_char_boundary(max_bytes)])
+    }
 }

@@ -132,7 +132,7 @@ pub struct Finding<C = Cause> {
     pub origin: Origin,
     /// The log that belongs to the evidence. It is read after findings are merged.
     #[serde(skip)]
-    pub(crate) log: Option<crate::snapshot::Log>,
+    pub(crate) log: Option<crate::log::Log>,
 }
 
 /// The data with which alerts deduplicate and group a finding.

@@ -9,7 +9,7 @@ use corten_client::Resource;
 use jiff::Timestamp;
 
 use crate::facts::Facts;
-use crate::log::LogTail;
+use crate::log::{Log, LogTail};
 use crate::object::{Event, LabelMap, Object, Sockets};
 
 /// The API group and the kind.
@@ -27,19 +27,6 @@ pub(crate) enum Need {
     Sockets { namespace: String, pod: String, node: String },
     DataDirectories { namespace: String, pod: String, node: String },
     Log(Log),
-}
-
-/// The end of a container's log.
-#[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Log {
-    pub(crate) namespace: String,
-    pub(crate) pod: String,
-    /// Empty for the only or the default one.
-    pub(crate) container: String,
-    pub(crate) previous: bool,
-    /// The greatest age of its lines.
-    pub(crate) since_seconds: Option<u32>,
-    pub(crate) node: String,
 }
 
 impl Log {

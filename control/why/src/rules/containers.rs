@@ -9,10 +9,10 @@ use super::commands::start_failure;
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, STUCK_SECONDS, images, log_causes, logged_errors, ports, probes, references};
+use crate::log::Log;
 use crate::object::{Object, RECENT_SECONDS};
 use crate::optional::{OrEmpty, amount, time};
 use crate::report::{Cause, Finding, Source};
-use crate::snapshot::Log;
 
 /// How long an init container may run before it is reported, unless its log shows what it waits for.
 const INIT_SECONDS: i64 = 300;

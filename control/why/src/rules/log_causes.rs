@@ -9,10 +9,9 @@ use super::containers::Container;
 use super::finding::Diagnosis;
 use super::mounts::{self, Mount};
 use super::{Context, JOB, POD, commands, dependencies, permissions, text, variables};
-use crate::log::{LogTail, has_any};
+use crate::log::{Log, LogTail, has_any};
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
-use crate::snapshot::Log;
 
 const DENIALS: [&str; 3] = ["is forbidden", "permission denied", "read-only file system"];
 /// How often, and within what time, a running container must log a denial.

@@ -3,9 +3,8 @@
 use super::containers::Container;
 use super::finding::Diagnosis;
 use super::{Context, POD, log_causes};
-use crate::log::LogTail;
+use crate::log::{Log, LogTail};
 use crate::report::{Cause, Finding};
-use crate::snapshot::Log;
 
 /// The age from which a running container's errors no longer count.
 const ERROR_SECONDS: u32 = 300;

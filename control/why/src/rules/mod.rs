@@ -53,7 +53,7 @@ use node_reads::NodeReads;
 
 pub use cluster::without_quorum;
 pub(crate) use scope::{is_custom, report};
-pub(crate) use text::{cut, shorten};
+pub(crate) use text::shorten;
 
 /// How long objects that are applied together may take to find each other.
 const SETTLE_SECONDS: i64 = 5;

@@ -6,10 +6,9 @@ use std::collections::{HashMap, HashSet};
 use corten_api::well_known::HOLLOW_NODE_LABEL;
 
 use super::{Context, NODE};
-use crate::log::LogTail;
+use crate::log::{Log, LogTail};
 use crate::object::{Listeners, Object};
 use crate::report::{Cause, Finding};
-use crate::snapshot::Log;
 
 pub(super) const MAX_LOGS: usize = 100;
 const MAX_SOCKET_LISTS: usize = 500;

@@ -8,10 +8,10 @@ use corten_api::api::core::v1::ServicePort;
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, SETTLE_SECONDS, STUCK_SECONDS, network_policies};
+use crate::log::Log;
 use crate::object::{Listeners, Object, Port};
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Severity, Source};
-use crate::snapshot::Log;
 
 pub(super) const LISTEN_ON_ALL: &str = "Configure the program to listen on 0.0.0.0.";
 /// The most workloads behind one Service that are checked.

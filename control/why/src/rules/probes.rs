@@ -6,11 +6,10 @@ use corten_api::api::core::v1::{ContainerStateTerminated as Exit, Probe};
 use super::containers::{Container, run_seconds};
 use super::log_causes::Explanation;
 use super::{Context, ports, text};
-use crate::log::{LogTail, has_any};
+use crate::log::{Log, LogTail, has_any};
 use crate::object::{Event, Object};
 use crate::optional::{OrEmpty, time};
 use crate::report::{Cause, Finding, Source};
-use crate::snapshot::Log;
 
 const NO_PROGRAM: [&str; 3] = ["executable file not found", "\": stat ", "command not found"];
 const CORRECT_PORT: &str = "Give the probe a port number, or a name from the container's ports";

@@ -3,6 +3,7 @@
 use corten_api::IntOrString;
 use serde::Serialize;
 
+use crate::log::cut;
 use crate::object::Object;
 
 const MAX_TEXT_BYTES: usize = 1000;
@@ -10,14 +11,6 @@ const MAX_LISTED: usize = 5;
 
 pub(crate) fn shorten(text: &str) -> String {
     cut(text, MAX_TEXT_BYTES)
-}
-
-pub(crate) fn cut(text: &str, max_bytes: usize) -> String {
-    if text.len() <= max_bytes {
-        text.to_owned()
-    } else {
-        format!("{}…", &text[..text.floor_char_boundary(max_bytes)])
-    }
 }
 
 /// Returns a word for a shell command. Names also come from messages, so one that a shell would interpret is replaced.
