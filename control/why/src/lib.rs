@@ -9,6 +9,7 @@
 mod collect;
 mod facts;
 mod log;
+mod messages;
 mod object;
 mod optional;
 mod report;

@@ -181,9 +181,9 @@ impl LogTail {
         has_any(&error, &ROUTINE) || self.recent().next().is_some_and(|line| is_response(line, &["400", "409", "422"]))
     }
 
-    /// Whether several lines of any level have one of these lowercase marks.
-    pub(crate) fn repeats_any(&self, marks: &[&str]) -> bool {
-        self.lines.iter().filter(|line| has_any(&line.to_ascii_lowercase(), marks)).count() >= MIN_SERIES
+    /// Whether several lines of any level match, in lowercase.
+    pub(crate) fn repeats(&self, matches: impl Fn(&str) -> bool) -> bool {
+        self.lines.iter().filter(|line| matches(&line.to_ascii_lowercase())).count() >= MIN_SERIES
     }
 
     /// Whether the last line is one of a loop.

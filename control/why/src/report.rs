@@ -133,6 +133,23 @@ pub struct Finding<C = Cause> {
     /// The log that belongs to the evidence. It is read after findings are merged.
     #[serde(skip)]
     pub(crate) log: Option<crate::log::Log>,
+    /// What other rules need to know of it, beyond its cause.
+    #[serde(skip)]
+    pub(crate) detail: Option<Detail>,
+    /// Whether its summary ends with the reason of the failure.
+    #[serde(skip)]
+    pub(crate) has_reason: bool,
+}
+
+/// A fact about a finding that another rule acts on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// An object of the core group does not exist, or lacks a key.
+    Missing { kind: &'static str, name: String },
+    /// It is about this port of a Service.
+    Port(i32),
+    /// Another pod on the node is in the way.
+    NeedsRoom,
 }
 
 /// The data with which alerts deduplicate and group a finding.

@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use crate::api::Api;
+use crate::event_code::EventCode;
 
 /// Maximum queued events. Further ones are dropped, so that recording never blocks.
 const QUEUE_CAPACITY: usize = 1024;
@@ -45,6 +46,7 @@ struct PendingEvent {
     kind: &'static str,
     reason: String,
     message: String,
+    code: Option<EventCode>,
     at: Time,
     clock: Clock,
 }
@@ -181,19 +183,39 @@ impl Recorder {
 
     /// Records a `Normal` event.
     pub fn normal(&self, clock: &Clock, object: ObjectReference, reason: &str, message: impl Into<String>) {
-        self.record(clock, object, "Normal", reason, message.into());
+        self.record(clock, object, "Normal", reason, message.into(), None);
     }
 
     /// Records a `Warning` event.
     pub fn warning(&self, clock: &Clock, object: ObjectReference, reason: &str, message: impl Into<String>) {
-        self.record(clock, object, "Warning", reason, message.into());
+        self.record(clock, object, "Warning", reason, message.into(), None);
     }
 
-    fn record(&self, clock: &Clock, object: ObjectReference, kind: &'static str, reason: &str, mut message: String) {
+    /// Records a `Warning` event that may have a code.
+    pub fn coded_warning(
+        &self,
+        clock: &Clock,
+        object: ObjectReference,
+        reason: &str,
+        message: String,
+        code: Option<EventCode>,
+    ) {
+        self.record(clock, object, "Warning", reason, message, code);
+    }
+
+    fn record(
+        &self,
+        clock: &Clock,
+        object: ObjectReference,
+        kind: &'static str,
+        reason: &str,
+        mut message: String,
+        code: Option<EventCode>,
+    ) {
         message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
         message.shrink_to_fit();
         let at = Time(clock.now());
-        let pending = PendingEvent { object, kind, reason: reason.to_owned(), message, at, clock: clock.clone() };
+        let pending = PendingEvent { object, kind, reason: reason.to_owned(), message, code, at, clock: clock.clone() };
         let _ = self.sender.try_send(Box::new(pending));
     }
 }
@@ -220,8 +242,9 @@ async fn write(
             Err(error) => return Err(error),
         }
     }
+    let annotations = pending.code.as_ref().and_then(EventCode::annotations);
     let mut event = Event {
-        metadata: ObjectMeta { namespace: Some(namespace), ..ObjectMeta::default() },
+        metadata: ObjectMeta { namespace: Some(namespace), annotations, ..ObjectMeta::default() },
         involved_object: object.clone(),
         reason: Some(pending.reason.clone()),
         message: Some(pending.message.clone()),

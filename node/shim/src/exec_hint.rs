@@ -1,13 +1,13 @@
 //! Explains why a program cannot be executed. The kernel's error does not: "no such file" may mean its interpreter.
 //!
-//! This runs in the container's root, as its user, and only after a failure. `corten why` shows the hint, and selects
-//! its advice by the wording. A hint never repeats an error text from which Docker derives an exit code.
+//! This runs in the container's root, as its user, and only after a failure.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use corten_spec::Hint;
 use rustix::fs::{Access, StatVfsMountFlags};
 use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 
@@ -28,7 +28,7 @@ const MACHINES: [(usize, &str, &str); 7] = [
 /// Appends a hint, if there is one, to the message of a failed attempt to execute `name`.
 pub(crate) fn append(message: String, name: &str, search_path: &str, mounts: &[&Path]) -> String {
     match find(name, search_path, mounts) {
-        Some(hint) => format!("{message}; hint: {hint}"),
+        Some(hint) => Hint::append(&message, &hint),
         None => message,
     }
 }
@@ -46,29 +46,26 @@ fn find(name: &str, search_path: &str, mounts: &[&Path]) -> Option<String> {
         return None;
     }
     if fs::metadata(&local).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
-        return Some(format!("user {} may not enter its directory", rustix::process::getuid().as_raw()));
+        return Some(Hint::DirectoryDenied.with(&[&rustix::process::getuid().as_raw()]));
     }
     if let Some(path) = in_path.iter().chain([&local]).find(|path| path.is_file()) {
-        return Some(format!("a file of that name is at {}", path.display()));
+        return Some(Hint::Elsewhere.with(&[&path.display()]));
     }
     let covering = mounts.iter().filter(|mount| candidates.iter().any(|path| path.starts_with(mount)));
-    Some(format!("the volume at {} hides the image's files there, and lacks the program", covering.max()?.display()))
+    Some(Hint::HiddenByVolume.with(&[&covering.max()?.display()]))
 }
 
 fn inspect(path: &Path) -> Option<String> {
     let metadata = fs::metadata(path).ok()?;
     if !metadata.is_file() {
-        return metadata.is_dir().then(|| "the path names a directory".to_owned());
+        return metadata.is_dir().then(|| Hint::IsDirectory.with(&[]));
     }
     if rustix::fs::statvfs(path).is_ok_and(|stat| stat.f_flag.contains(StatVfsMountFlags::NOEXEC)) {
-        return Some("its file system is mounted with noexec".to_owned());
+        return Some(Hint::NoExecMount.with(&[]));
     }
     if rustix::fs::access(path, Access::EXEC_OK).is_err() {
         let user = rustix::process::getuid().as_raw();
-        return Some(format!(
-            "the file has mode {:04o}, and is not executable for user {user}",
-            metadata.mode() & 0o7777
-        ));
+        return Some(Hint::NotExecutable.with(&[&format!("{:04o}", metadata.mode() & 0o7777), &user]));
     }
     // Another container may have replaced the file with a FIFO.
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).ok()?;
@@ -89,29 +86,28 @@ fn from_capabilities(path: &Path) -> Option<String> {
         .filter(|(_, capability)| capability_is_in_bounding_set(*capability) == Ok(false))
         .map(|(name, _)| name)
         .collect();
-    (is_effective && !missing.is_empty())
-        .then(|| format!("the program has file capabilities that the container lacks: {}", missing.join(", ")))
+    (is_effective && !missing.is_empty()).then(|| Hint::FileCapabilities.with(&[&missing.join(", ")]))
 }
 
 fn from_content(head: &[u8], exists: impl Fn(&str) -> bool) -> Option<String> {
     let hint = match head {
-        [] => "the file is empty",
+        [] => Hint::Empty,
         [b'#', b'!', rest @ ..] => {
             let line = rest.split(|byte| *byte == b'\n').next()?;
             if !line.ends_with(b"\r") {
                 let interpreter = path_at(line.trim_ascii_start()).filter(|path| !exists(path))?;
-                return Some(format!("the script's interpreter {interpreter:?} is not in the image"));
+                return Some(Hint::MissingInterpreter.with(&[&format!("{interpreter:?}")]));
             }
-            "the script has Windows (CRLF) line endings"
+            Hint::Crlf
         }
         [0x7f, b'E', b'L', b'F', ..] => return from_elf(head, exists),
-        [0xef, 0xbb, 0xbf, ..] => "the script has a byte order mark instead of beginning with a #! line",
-        [b'M', b'Z', ..] => "the program is built for Windows",
-        [0xcf, 0xfa, 0xed, 0xfe, ..] => "the program is built for macOS",
+        [0xef, 0xbb, 0xbf, ..] => Hint::ByteOrderMark,
+        [b'M', b'Z', ..] => return Some(Hint::WrongSystem.with(&[&"Windows"])),
+        [0xcf, 0xfa, 0xed, 0xfe, ..] => return Some(Hint::WrongSystem.with(&[&"macOS"])),
         _ if head.contains(&0) => return None,
-        _ => "the script does not begin with a #! line",
+        _ => Hint::NoShebang,
     };
-    Some(hint.to_owned())
+    Some(hint.with(&[]))
 }
 
 fn from_elf(head: &[u8], exists: impl Fn(&str) -> bool) -> Option<String> {
@@ -125,13 +121,13 @@ fn from_elf(head: &[u8], exists: impl Fn(&str) -> bool) -> Option<String> {
     let (native, _, native_name) = MACHINES.into_iter().find(|(_, name, _)| *name == std::env::consts::ARCH)?;
     if machine != native {
         let name = MACHINES.iter().find(|known| known.0 == machine).map_or("another architecture", |known| known.2);
-        return Some(format!("the program is built for {name}, and this machine is {native_name}"));
+        return Some(Hint::WrongArchitecture.with(&[&name, &native_name]));
     }
     let mut headers = (number(32, 8)?..head.len()).step_by(number(54, 2)?.max(1)).take(number(56, 2)?);
     let header = headers.find(|header| number(*header, 4) == Some(PT_INTERP))?;
     let loader = path_at(head.get(number(header + 8, 8)?..)?).filter(|path| !exists(path))?;
     let library = if loader.contains("musl") { "musl" } else { "glibc" };
-    Some(format!("the program is linked against {library}, and its loader {loader:?} is not in the image"))
+    Some(Hint::MissingLoader.with(&[&library, &format!("{loader:?}")]))
 }
 
 /// Returns the path at the beginning of `bytes`.

@@ -5,6 +5,7 @@
 
 mod container;
 mod extensions;
+mod hint;
 mod mount;
 mod pod;
 mod resources;
@@ -16,6 +17,7 @@ mod usage;
 
 pub use container::{ContainerSpec, Device, ExecSpec};
 pub use extensions::{ContainerExtensions, PodExtensions};
+pub use hint::Hint;
 pub use mount::{ImageFiles, Mount, Propagation};
 pub use pod::PodSpec;
 pub use resources::Resources;

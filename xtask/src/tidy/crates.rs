@@ -139,7 +139,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("corten-dashboard", &[]),
     ("corten-compose", &["corten-admin-api", "corten-api", "corten-client", "corten-http", "corten-platform"]),
-    ("corten-why", &["corten-admin-api", "corten-api", "corten-client"]),
+    ("corten-why", &["corten-admin-api", "corten-api", "corten-client", "corten-spec"]),
     ("corten-alerts", &["corten-admin-api", "corten-http", "corten-why"]),
     ("corten-platform", &[]),
     ("corten-common", &["corten-cli", "corten-compose", "corten-distribution"]),

@@ -15,7 +15,7 @@ mod workloads;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use corten_client::Resource;
+use corten_client::{EventCode, Resource};
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -103,6 +103,7 @@ impl Object {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Event {
+    metadata: EventMetadata,
     pub(crate) involved_object: Involved,
     pub(crate) reason: String,
     pub(crate) message: String,
@@ -111,6 +112,17 @@ pub(crate) struct Event {
     series: Option<Series>,
     source: EventSource,
     reporting_component: String,
+}
+
+#[derive(Default, Deserialize)]
+struct EventMetadata {
+    annotations: Option<EventAnnotations>,
+}
+
+#[derive(Deserialize)]
+struct EventAnnotations {
+    #[serde(rename = "corten.dev/code")]
+    code: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -136,6 +148,14 @@ impl Event {
     /// Returns when it last occurred.
     pub(crate) fn time(&self) -> Option<Timestamp> {
         self.series.as_ref().and_then(|series| series.last_observed_time).or(self.last_timestamp).or(self.event_time)
+    }
+
+    /// Returns the code that it carries, or else the one that its message shows.
+    pub(crate) fn code(&self) -> Option<EventCode> {
+        match self.metadata.annotations.as_ref().and_then(|annotations| annotations.code.as_ref()) {
+            Some(json) if let Ok(code) = serde_json::from_str(json) => Some(code),
+            _ => crate::messages::nodes::event_code(&self.reason, &self.message),
+        }
     }
 
     pub(crate) fn reporter(&self) -> &str {

@@ -3,6 +3,7 @@
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
 use super::{Context, POD, SETTLE_SECONDS};
+use crate::messages::control_plane;
 use crate::object::Object;
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
@@ -44,8 +45,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, autoscaler: &'a Object) -> Diagnosis
         .into();
     }
     let finding = |summary: String| Finding::new(Cause::MetricsUnavailable, autoscaler, summary).with_condition(active);
-    if let Some(resource) = text::between(&active.message, "missing request for ", " ") {
-        let pod = text::between(&active.message, " of Pod ", " ").unwrap_or_default();
+    if let Some((resource, pod)) = control_plane::missing_request(&active.message) {
         let owner = cx.optionally(|| cx.get(POD, &autoscaler.namespace, pod)).found().and_then(text::template);
         if let Some(other) = owner.filter(|owner| group == "apps" && !owner.ends_with(&format!("/{name}"))) {
             return finding(format!(
@@ -81,7 +81,7 @@ fn limited(autoscaler: &Object) -> Option<Finding> {
             ("The target has 0 replicas, which turns the autoscaler off.", "Scale the target to 1.".to_owned())
         }
         () if limited.status != "True" || limited.reason != "TooManyReplicas" => return None,
-        () if active.message.contains("memory") => (
+        () if control_plane::is_scaled_on_memory(&active.message) => (
             "It stays at maxReplicas, because each pod's memory use is above the target. More pods rarely lower that.",
             text::edit_object(autoscaler, "Raise the memory request above the idle use, or scale on another metric"),
         ),

@@ -10,6 +10,7 @@ use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, STUCK_SECONDS, images, log_causes, logged_errors, ports, probes, references};
 use crate::log::Log;
+use crate::messages::nodes;
 use crate::object::{Object, RECENT_SECONDS};
 use crate::optional::{OrEmpty, amount, time};
 use crate::report::{Cause, Finding, Source};
@@ -192,13 +193,13 @@ fn examine_one(cx: &Context<'_>, container: Container<'_>) -> Option<Finding> {
         }
         _ if reason.contains("Image") => {
             // The summary names the image, which the beginning of the message repeats.
-            let detail = message.split_once("failed to resolve reference: ").map_or(message, |(_, detail)| detail);
+            let detail = nodes::pull_detail(message);
             return Some(
                 images::pull_failure(container, reason, message).with(Source::Status, format!("{reason}: {detail}")),
             );
         }
         "CreateContainerConfigError" => references::missing(container.pod, message).unwrap_or_else(|| {
-            let change = match message.contains("runAsNonRoot") {
+            let change = match nodes::requires_non_root(message) {
                 true => "Set securityContext.runAsUser to a user ID other than 0",
                 false => "Correct the field that the message names",
             };

@@ -3,6 +3,7 @@
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{CLAIM, Context, NAMESPACE, POD, SETTLE_SECONDS, STUCK_SECONDS, VOLUME, pods, scope};
+use crate::messages::control_plane;
 use crate::object::Object;
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
@@ -45,9 +46,7 @@ fn claim_users<'a>(cx: &Context<'a>, claim: &'a Object) -> Diagnosis {
 
 /// Examines what remains in a namespace. Its status names the resources.
 fn contents<'a>(cx: &Context<'a>, namespace: &'a Object) -> Diagnosis {
-    let remaining = namespace.condition("NamespaceContentRemaining").message.as_str();
-    let names: Vec<(&str, &str)> =
-        remaining.split([' ', ',']).map(|name| name.split_once('.').unwrap_or((name, ""))).collect();
+    let names = control_plane::remaining_resources(&namespace.condition("NamespaceContentRemaining").message);
     let kinds = cx.resources().filter(|resource| names.contains(&(&resource.plural, &resource.group)));
     let objects = kinds.filter_map(|resource| cx.list((&resource.group, &resource.kind), &namespace.name)).flatten();
     cx.examine_all(objects.filter(|object| object.deleted.is_some()))

@@ -4,11 +4,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 
-use super::connections::FailedConnection;
 use super::containers::Container;
 use super::finding::Diagnosis;
 use super::log_causes::Explanation;
 use super::{Context, POD, SERVICE, STATEFUL_SET, hosts, network_policies, ports, text};
+use crate::messages::connections::FailedConnection;
 use crate::object::Object;
 use crate::report::{Finding, Severity, Source};
 use crate::snapshot::{Lookup, has_labels};

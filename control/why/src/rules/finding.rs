@@ -2,7 +2,7 @@
 
 use super::text::shorten;
 use crate::object::{Condition, Event, Object};
-use crate::report::{Cause, Evidence, Finding, Origin, Ref, Severity, Source};
+use crate::report::{Cause, Detail, Evidence, Finding, Origin, Ref, Severity, Source};
 
 const MAX_FINDINGS: usize = 20;
 const MAX_EVIDENCE: usize = 10;
@@ -88,12 +88,29 @@ impl Finding {
             evidence: Vec::new(),
             next_step: String::new(),
             log: None,
+            detail: None,
+            has_reason: false,
         }
     }
 
     /// Whether a pod's finding has a reason in its summary, or is about another object.
     pub(super) fn is_explained(&self) -> bool {
-        !self.path.is_empty() || self.summary.contains(": ")
+        !self.path.is_empty() || self.has_reason
+    }
+
+    /// Appends the reason of the failure to the summary.
+    pub(super) fn because(self, reason: &str) -> Self {
+        let summary = shorten(&format!("{}: {reason}.", self.summary.trim_end_matches('.')));
+        Self { summary, has_reason: true, ..self }
+    }
+
+    pub(super) fn with_detail(self, detail: Detail) -> Self {
+        Self { detail: Some(detail), ..self }
+    }
+
+    /// Records the object that does not exist, or lacks a key.
+    pub(super) fn lacking(self, kind: &'static str, name: &str) -> Self {
+        self.with_detail(Detail::Missing { kind, name: name.to_owned() })
     }
 
     pub(super) fn warning(self) -> Self {

@@ -4,9 +4,11 @@ use std::net::Ipv4Addr;
 
 use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 
-use super::connections::FailedConnection;
 use super::log_causes::Explanation;
 use super::{Context, POD, SERVICE, text};
+use crate::messages::Code;
+use crate::messages::connections::FailedConnection;
+use crate::messages::logs::{self, Symptom};
 use crate::object::Object;
 use crate::optional::OrEmpty;
 
@@ -19,7 +21,7 @@ pub(super) fn malformed(pod: &Object, connection: &FailedConnection, line: &str)
             "Use the nameserver in the pod's /etc/resolv.conf, and full names.",
         ),
         () if !connection.is_lookup => return None,
-        () if line.contains(&format!("{host}://")) || line.contains(&format!("ENOTFOUND {host}:")) => {
+        () if logs::has_scheme_or_port(line, host) => {
             ("its host name includes a scheme or a port", "Configure only the name as the host.")
         }
         () if host.ends_with(".docker.internal") => (
@@ -52,7 +54,7 @@ pub(super) fn unresolved(pod: &Object, service: &Object, host: &str, line: &str)
         () if domain.is_some_and(|domain| domain != "cluster.local") => {
             ("the name does not end in the cluster's domain, cluster.local", full_name)
         }
-        () if domain.is_none() && line.contains("could not be resolved") => {
+        () if domain.is_none() && Symptom::NginxResolver.is_in(line) => {
             ("nginx's resolver ignores search domains and needs the full name", full_name)
         }
         () if domain.is_none() && options.any(|option| option.name.or_empty() == "ndots") => {

@@ -1,26 +1,10 @@
-//! Images that cannot be pulled. The messages are those of Corten, containerd and CRI-O.
-
-use corten_admin_api::images::{LOST, UNAVAILABLE};
+//! Images that cannot be pulled.
 
 use super::containers::Container;
 use super::text::{self, kubectl, word};
+use crate::messages::nodes::PullFailure;
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding};
-
-const DENIED: [&str; 6] =
-    ["401 unauthorized", "403 forbidden", "access denied", "authorization failed", "unauthorized:", "no basic auth"];
-const NOT_FOUND: [&str; 4] = ["404 not found", ": not found", "manifest unknown", "name unknown"];
-const UNREACHABLE: [&str; 9] = [
-    "cannot connect to",
-    "connection to",
-    "cannot verify",
-    "speaks plain http",
-    "timed out",
-    "dial tcp",
-    "no such host",
-    "x509:",
-    "http response to https client",
-];
 
 pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str) -> Finding {
     let (pod, image) = (container.pod, container.spec.image.or_empty());
@@ -34,23 +18,24 @@ pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str
             None => text::edit(pod, lead),
         }
     };
-    // With mirrors, the message has a part for each endpoint, and the registry itself is the last.
-    let last = message.rsplit("; http").next().unwrap_or_default().to_lowercase();
-    let has = |patterns: &[&str]| patterns.iter().any(|pattern| last.contains(pattern));
-    match reason {
-        "InvalidImageName" => finding(Cause::InvalidImageName, "is not a valid name").next(set_image("Correct it")),
-        "ErrImageNeverPull" => finding(Cause::ImageNeverPull, "is not on the node, and imagePullPolicy is Never")
-            .next(format!("Build it there with `corten build -t {} .`, or use `corten image import`.", word(image)))
-            .next(text::edit(pod, "Or allow pulling with IfNotPresent")),
-        _ if message.contains(LOST) => {
+    match PullFailure::parse(message) {
+        _ if reason == "InvalidImageName" => {
+            finding(Cause::InvalidImageName, "is not a valid name").next(set_image("Correct it"))
+        }
+        _ if reason == "ErrImageNeverPull" => {
+            finding(Cause::ImageNeverPull, "is not on the node, and imagePullPolicy is Never")
+                .next(format!("Build it there with `corten build -t {} .`, or use `corten image import`.", word(image)))
+                .next(text::edit(pod, "Or allow pulling with IfNotPresent"))
+        }
+        Some(PullFailure::Lost) => {
             finding(Cause::ImageLost, "was built, imported or pushed in this cluster, and no machine has it any more")
                 .next("Build, import or push it again under the same name.")
                 .next(set_image("Or use another image"))
         }
-        _ if message.contains(UNAVAILABLE) => finding(Cause::ImageLost, "is only on machines that are down")
+        Some(PullFailure::HoldersDown) => finding(Cause::ImageLost, "is only on machines that are down")
             .next("Start one of them, or build, import or push it again under the same name.")
             .next(set_image("Or use another image")),
-        _ if has(&DENIED) => {
+        Some(PullFailure::Denied) => {
             let secrets =
                 text::list(pod.as_pod().spec.image_pull_secrets.or_empty().iter().map(|secret| secret.name.as_str()));
             let create = "create secret docker-registry NAME --docker-server=HOST --docker-username=USER --docker-password=PASSWORD";
@@ -62,9 +47,9 @@ pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str
                 .next(step)
                 .next(set_image("If the name is wrong, correct it"))
         }
-        _ if has(&NOT_FOUND) => finding(Cause::ImageNotFound, "does not exist in its registry")
+        Some(PullFailure::NotFound) => finding(Cause::ImageNotFound, "does not exist in its registry")
             .next(set_image("Push it, or correct the name or tag")),
-        _ if has(&UNREACHABLE) => {
+        Some(PullFailure::Unreachable) => {
             finding(Cause::RegistryUnreachable, "is not on the node, and its registry cannot be reached")
                 .next(format!(
                     "Check DNS, proxy and TLS settings with `corten image pull {}` on the node.",
@@ -72,7 +57,7 @@ pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str
                 ))
                 .next(set_image("If the name is wrong, correct it"))
         }
-        _ => finding(Cause::ImagePullFailed, "cannot be pulled")
+        None => finding(Cause::ImagePullFailed, "cannot be pulled")
             .next(format!("Reproduce it with `corten image pull {}` on the node.", word(image))),
     }
 }

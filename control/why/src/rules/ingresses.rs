@@ -40,6 +40,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
         match cx.get(SERVICE, &ingress.namespace, name) {
             Lookup::Missing => diagnosis.add(
                 missing(format!("Service {name:?} does not exist."))
+                    .lacking("Service", name)
                     .next(format!("Create it, or correct the backend: {edit}.")),
             ),
             Lookup::Found(service) => {
@@ -71,6 +72,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
             let create = kubectl(ingress, format!("create secret tls {} --cert=FILE --key=FILE", word(name)));
             diagnosis.add(
                 Finding::new(Cause::MissingSecret, ingress, format!("TLS Secret {name:?} does not exist."))
+                    .lacking("Secret", name)
                     .warning()
                     .with(Source::Spec, format!("tls.secretName: {name}"))
                     .next(format!("Check its issuer, or create it: {create}.")),

@@ -4,47 +4,36 @@
 
 use std::path::Path;
 
-use super::connections::FailedConnection;
 use super::containers::Container;
 use super::finding::Diagnosis;
 use super::mounts::{self, Mount};
 use super::{Context, JOB, POD, commands, dependencies, permissions, text, variables};
-use crate::log::{Log, LogTail, has_any};
+use crate::log::{Log, LogTail};
+use crate::messages::Code;
+use crate::messages::connections::FailedConnection;
+use crate::messages::logs::{ProgramError, Symptom, path_in};
 use crate::optional::OrEmpty;
-use crate::report::{Cause, Finding, Source};
+use crate::report::{Cause, Detail, Finding, Source};
 
-const DENIALS: [&str; 3] = ["is forbidden", "permission denied", "read-only file system"];
 /// How often, and within what time, a running container must log a denial.
 const MIN_DENIALS: usize = 3;
 const DENIAL_SECONDS: u32 = 180;
-const MISSING: [&str; 10] = [
-    "directory index of",
-    "no such file",
-    "cannot find module",
-    "enoent",
-    ": not found",
-    "can't open",
-    "unable to access jarfile",
-    "does not exist",
-    "no module named",
-    "could not open input file",
-];
 
 /// The reason of a failure, as a clause, and the next step.
 pub(super) struct Explanation {
     problem: String,
     step: String,
+    detail: Option<Detail>,
 }
 
 impl Explanation {
     pub(super) fn new(problem: impl Into<String>, step: impl Into<String>) -> Self {
-        Self { problem: problem.into(), step: step.into() }
+        Self { problem: problem.into(), step: step.into(), detail: None }
     }
 
     /// Adds the reason to the summary, and replaces the next step. The code stays, so it does not depend on a log.
     pub(super) fn apply(self, finding: Finding) -> Finding {
-        let summary = text::shorten(&format!("{}: {}.", finding.summary.trim_end_matches('.'), self.problem));
-        Finding { summary, next_step: String::new(), ..finding }.next(self.step)
+        Finding { next_step: String::new(), detail: self.detail, ..finding }.because(&self.problem).next(self.step)
     }
 }
 
@@ -96,7 +85,7 @@ pub(super) fn explain<'a>(cx: &Context<'a>, container: Container<'a>, finding: &
 /// Explains a denial that a running container still logs again and again.
 pub(super) fn repeated_denial(cx: &Context<'_>, container: Container<'_>, finding: &Finding) -> Option<Diagnosis> {
     let repeated = |log: &LogTail| {
-        let denials = log.recent().filter(|line| has_any(&line.to_ascii_lowercase(), &DENIALS));
+        let denials = log.recent().filter(|line| Symptom::Denial.is_in(&line.to_ascii_lowercase()));
         denials.filter_map(|line| explain_line(cx, container, line)).nth(MIN_DENIALS - 1)
     };
     repeated(cx.failure_log(container.pod, finding)?)?;
@@ -115,47 +104,32 @@ fn explain_line(cx: &Context<'_>, container: Container<'_>, line: &str) -> Optio
 }
 
 fn program(line: &str) -> Option<Explanation> {
-    let (problem, step) = match () {
-        () if has_any(line, &["\r:", "\r'", "\\r'", "\\r\u{2019}", "^m:"]) || line.ends_with("illegal option -") => {
-            ("a script has Windows (CRLF) line endings", commands::CONVERT_LINE_ENDINGS)
-        }
-        () if line.contains("open() ") && line.contains("no such file") && line.contains("request: ") => (
+    let (problem, step) = match ProgramError::find(line)? {
+        ProgramError::Crlf => ("a script has Windows (CRLF) line endings", commands::CONVERT_LINE_ENDINGS),
+        ProgramError::NoFileForRequest => (
             "it has no file for a requested path",
             "Check its root, its volumes and the route's prefix. A single-page application needs try_files with /index.html.",
         ),
-        () if has_any(
-            line,
-            &["read only replica", "read-only transaction", "notwritableprimary", "--read-only option"],
-        ) =>
-        {
-            (
-                "its writes reach a replica, as they do through a Service that selects all pods of a database",
-                "Use a Service that selects only the primary, or that pod's name under the headless Service.",
-            )
-        }
-        () if line.contains("exec format error") => ("a program is for another platform", commands::REBUILD_FOR_NODE),
-        () if has_any(
-            line,
-            &["loading shared librar", "cannot open shared object", "version `glibc", "error relocating"],
-        ) =>
-        {
-            (
-                "a shared library is missing or too old",
-                "Install the library that the log names, or build the program on the base image that it runs on.",
-            )
-        }
-        () if has_any(line, &["heap out of memory", "outofmemoryerror"]) => {
+        ProgramError::WriteToReplica => (
+            "its writes reach a replica, as they do through a Service that selects all pods of a database",
+            "Use a Service that selects only the primary, or that pod's name under the headless Service.",
+        ),
+        ProgramError::WrongPlatform => ("a program is for another platform", commands::REBUILD_FOR_NODE),
+        ProgramError::SharedLibrary => (
+            "a shared library is missing or too old",
+            "Install the library that the log names, or build the program on the base image that it runs on.",
+        ),
+        ProgramError::HeapFull => {
             ("its heap is full", "Raise the program's heap size, and the container's memory limit with it.")
         }
-        () => return None,
     };
     Some(Explanation::new(problem, step))
 }
 
 fn listener(container: Container<'_>, line: &str) -> Option<Explanation> {
     let pod = container.pod;
-    let is_taken = has_any(line, &["address already in use", "address in use", "eaddrinuse"]);
-    let is_bind = has_any(line, &["bind(", "bind:", "bind to", "listen eacces"]) && !has_any(line, &["unix", ".sock"]);
+    let is_taken = Symptom::PortInUse.is_in(line);
+    let is_bind = Symptom::BindFailed.is_in(line) && !Symptom::UnixSocket.is_in(line);
     let (problem, change) = match () {
         () if is_taken && pod.uses_host_network() => {
             ("its port is in use on the node, whose network it shares", "Use another port, or remove hostNetwork")
@@ -164,17 +138,18 @@ fn listener(container: Container<'_>, line: &str) -> Option<Explanation> {
             "its port is in use, and the containers of a pod share their ports",
             "Configure a different port for each program; containerPort does not do that",
         ),
-        () if is_bind && line.contains("permission denied") => {
+        () if is_bind && Symptom::PermissionDenied.is_in(line) => {
             ("it may not listen on a privileged port", "Make the program listen on a port above 1023")
         }
         () => return None,
     };
-    Some(Explanation::new(problem, text::edit(pod, change)))
+    let detail = (is_taken && pod.uses_host_network()).then_some(Detail::NeedsRoom);
+    Some(Explanation { detail, ..Explanation::new(problem, text::edit(pod, change)) })
 }
 
 fn lock(cx: &Context<'_>, container: Container<'_>, line: &str) -> Option<Explanation> {
     let pod = container.pod;
-    if pod.pod.claims.is_empty() || !has_any(line, &[" lock", "flock", ".lock", "/lock"]) {
+    if pod.pod.claims.is_empty() || !Symptom::Lock.is_in(line) {
         return None;
     }
     let others = cx.list(POD, &pod.namespace)?.into_iter().filter(|it| it.uid != pod.uid && !it.pod.is_finished);
@@ -186,7 +161,7 @@ fn lock(cx: &Context<'_>, container: Container<'_>, line: &str) -> Option<Explan
 }
 
 fn schema(cx: &Context<'_>, container: Container<'_>, line: &str) -> Option<Explanation> {
-    if !has_any(line, &["relation \"", "table "]) || !has_any(line, &["does not exist", "doesn't exist"]) {
+    if !Symptom::MissingTable.is_in(line) {
         return None;
     }
     let mut jobs = cx.optionally(|| cx.list(JOB, &container.pod.namespace))?.into_iter();
@@ -198,11 +173,10 @@ fn schema(cx: &Context<'_>, container: Container<'_>, line: &str) -> Option<Expl
 
 fn environment(cx: &Context<'_>, container: Container<'_>, line: &str) -> Option<Explanation> {
     let pod = container.pod;
-    if line.contains("system:serviceaccount:") && line.contains("forbidden") {
+    if Symptom::ApiDenial.is_in(line) {
         return Some(permissions::explain(cx, pod, line));
     }
-    if line.contains("kubernetes.io/serviceaccount") && pod.as_pod().spec.automount_service_account_token == Some(false)
-    {
+    if Symptom::TokenFile.is_in(line) && pod.as_pod().spec.automount_service_account_token == Some(false) {
         let step = text::edit(pod, "Set automountServiceAccountToken to true");
         return Some(Explanation::new("its service account token is not mounted", step));
     }
@@ -214,9 +188,9 @@ fn file(container: Container<'_>, path: Option<&str>, line: &str) -> Option<Expl
     let security = container.spec.security_context.or_empty();
     let has_fs_group = container.pod.as_pod().spec.security_context.or_empty().fs_group.is_some();
     let user = container.user().filter(|user| *user != 0);
-    let is_read_only = has_any(line, &["read-only file system", "erofs"]);
-    let is_denied = has_any(line, &["permission denied", "eacces", "operation not permitted", "wrong ownership"]);
-    let is_too_open = has_any(line, &["invalid permissions", "group or world access", "too open", "by owner only"]);
+    let is_read_only = Symptom::ReadOnly.is_in(line);
+    let is_denied = Symptom::FileDenied.is_in(line);
+    let is_too_open = Symptom::ModeTooOpen.is_in(line);
     let is_mount_point = mount.map(|mount| Path::new(mount.path())) == path.map(Path::new);
     let (problem, change) = match (mount, user) {
         (Some(mount), _) if is_too_open && mount.is_projection() => {
@@ -238,7 +212,7 @@ fn file(container: Container<'_>, path: Option<&str>, line: &str) -> Option<Expl
             format!("the file modes of {mount} do not allow what it does"),
             "Set the volume's defaultMode: 0755 for scripts, or 0440 with securityContext.fsGroup",
         ),
-        (Some(mount), Some(user)) if is_denied && line.contains("chown") => (
+        (Some(mount), Some(user)) if is_denied && Symptom::Chown.is_in(line) => (
             format!("user {user} may not change the owner of {mount}"),
             "Replace the chown with securityContext.fsGroup, or run it in an init container as user 0",
         ),
@@ -257,23 +231,23 @@ fn file(container: Container<'_>, path: Option<&str>, line: &str) -> Option<Expl
             "it is denied an operation, and its securityContext drops capabilities".to_owned(),
             "Add the capabilities that it needs, such as CHOWN, SETUID and SETGID",
         ),
-        (Some(mount), _) if is_mount_point && has_any(line, &["is a directory", "eisdir"]) => (
+        (Some(mount), _) if is_mount_point && Symptom::IsDirectory.is_in(line) => (
             match mount.spec.sub_path.as_deref() {
                 Some(key) => format!("{mount} is a directory, because it has no file for subPath {key:?}"),
                 None => format!("{mount} is a directory, because it has no subPath"),
             },
             mounts::MOUNT_ONE_FILE,
         ),
-        (Some(mount), _) if line.contains("no space left") => {
+        (Some(mount), _) if Symptom::NoSpace.is_in(line) => {
             (format!("{mount} is full"), "Free space, or use a larger volume")
         }
-        (Some(mount), _) if has_any(line, &MISSING) => {
+        (Some(mount), _) if Symptom::MissingFile.is_in(line) => {
             (format!("a file is missing in {mount}, which hides the image's files there"), mounts::UNCOVER)
         }
-        (None, _) if line.contains("no space left") && has_any(line, &["/dev/shm", "shared memory"]) => {
+        (None, _) if Symptom::NoSpace.is_in(line) && Symptom::SharedMemory.is_in(line) => {
             ("/dev/shm has only 64 MiB".to_owned(), "Mount an emptyDir with medium: Memory there")
         }
-        (None, _) if has_any(line, &MISSING) => misplaced(container, path?)?,
+        (None, _) if Symptom::MissingFile.is_in(line) => misplaced(container, path?)?,
         _ => return None,
     };
     Some(Explanation::new(problem, text::edit(container.pod, change)))
@@ -301,16 +275,7 @@ fn covered(container: Container<'_>, line: &str, finding: &Finding) -> Option<Fi
     let mounts = text::list(Mount::all(container).map(|mount| mount.to_string()));
     (is_relative
         && !mounts.is_empty()
-        && has_any(&line.to_ascii_lowercase(), &MISSING)
-        && !line.contains("\" does not exist"))
+        && Symptom::MissingFile.is_in(&line.to_ascii_lowercase())
+        && !Symptom::MissingObject.is_in(line))
     .then(|| finding.clone().with(Source::Spec, format!("the image's files are hidden under {mounts}")))
-}
-
-/// Returns the path that an error is about. The program's own name and positions in source files are not.
-fn path_in(line: &str) -> Option<&str> {
-    let message = line.split_once(": ").filter(|(name, rest)| !name.contains(' ') && rest.contains(": "));
-    let words = message.map_or(line, |(_, rest)| rest).split(|c: char| !c.is_alphanumeric() && !"/._-+@:".contains(c));
-    words
-        .map(|word| word.trim_end_matches([':', '.']))
-        .find(|word| (word.starts_with('/') || word.starts_with("./")) && !word.contains(':'))
 }

@@ -4,6 +4,8 @@ use super::containers::Container;
 use super::finding::Diagnosis;
 use super::{Context, POD, log_causes};
 use crate::log::{Log, LogTail};
+use crate::messages::Code;
+use crate::messages::logs::Symptom;
 use crate::report::{Cause, Finding};
 
 /// The age from which a running container's errors no longer count.
@@ -38,7 +40,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, container: Container<'a>) -> Option<
 /// Reports a replica that gets the requests of another's sessions. Programs log those as a mistake of the client.
 fn foreign_sessions(cx: &Context<'_>, container: Container<'_>, finding: &Finding) -> Option<Diagnosis> {
     let pod = container.pod;
-    let has_them = |log: &&LogTail| log.repeats_any(&["session id unknown", "unknown session", "session not found"]);
+    let has_them = |log: &&LogTail| log.repeats(|line| Symptom::UnknownSession.is_in(line));
     cx.failure_log(pod, finding).filter(has_them)?;
     cx.log(Log { since_seconds: Some(ERROR_SECONDS), ..finding.log.clone()? }).filter(has_them)?;
     cx.list(POD, &pod.namespace)?

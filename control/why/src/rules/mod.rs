@@ -9,7 +9,6 @@ mod budgets;
 mod cluster;
 mod commands;
 mod conditions;
-mod connections;
 mod containers;
 mod deletion;
 mod dependencies;

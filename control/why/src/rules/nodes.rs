@@ -7,6 +7,7 @@ use super::finding::Diagnosis;
 use super::text::{self, word};
 use super::{Context, NODE, STUCK_SECONDS, cluster};
 use crate::facts::ServerFault;
+use crate::messages::nodes::lists_peer;
 use crate::object::{Condition, Object};
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
@@ -119,7 +120,7 @@ fn host_problems(cx: &Context<'_>, node: &Object) -> Vec<Finding> {
     let is_explained = |problem: &Problem| match problem.reason.as_str() {
         problem::NO_QUORUM | problem::DISK_FULL => cx.facts().is_some_and(|facts| facts.server(&node.name).is_some()),
         "PeerUnreachable" => {
-            let is_named = |peer: &&Object| problem.message.contains(&format!(" {} (", peer.name));
+            let is_named = |peer: &&Object| lists_peer(&problem.message, &peer.name);
             let peers: Vec<&Object> = cx.list(NODE, "").unwrap_or_default().into_iter().filter(is_named).collect();
             !peers.is_empty() && peers.iter().all(|peer| is_down(cx, peer))
         }

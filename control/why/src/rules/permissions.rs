@@ -4,6 +4,8 @@ use corten_api::api::rbac::v1::{PolicyRule, Subject};
 
 use super::log_causes::Explanation;
 use super::{Context, text};
+use crate::messages::Code;
+use crate::messages::logs::{DeniedRequest, Symptom};
 use crate::object::Object;
 use crate::optional::OrEmpty;
 use crate::snapshot::Lookup;
@@ -16,7 +18,7 @@ pub(super) fn explain(cx: &Context<'_>, pod: &Object, line: &str) -> Explanation
     let line = line.replace("\\\"", "\"");
     let reason = cx.is_targeted.then(|| cx.optionally(|| near_miss(cx, pod, &line))).flatten();
     let reason = reason.map(|reason| format!(", because {reason}")).unwrap_or_default();
-    let role = if line.contains("at the cluster scope") { "ClusterRole" } else { "Role" };
+    let role = if Symptom::ClusterScope.is_in(&line) { "ClusterRole" } else { "Role" };
     let first = match pod.as_pod().spec.service_account_name.or_empty() {
         "default" => "Other pods share that account, so set serviceAccountName to one for this application. ",
         _ => "",
@@ -31,11 +33,8 @@ pub(super) fn explain(cx: &Context<'_>, pod: &Object, line: &str) -> Explanation
 
 /// Describes a binding that almost allows the request.
 fn near_miss(cx: &Context<'_>, pod: &Object, line: &str) -> Option<String> {
-    let request = [
-        text::between(line, "\" cannot ", " ")?,
-        text::between(line, " resource \"", "\"")?,
-        text::between(line, " api group \"", "\"")?,
-    ];
+    let DeniedRequest { verb, resource, group, namespace } = DeniedRequest::parse(line)?;
+    let request = [verb, resource, group];
     let account = pod.as_pod().spec.service_account_name.or_empty();
     let mut bindings = cx.list((RBAC, "RoleBinding"), &pod.namespace)?;
     let is_related = |binding: &&Object| {
@@ -58,7 +57,7 @@ fn near_miss(cx: &Context<'_>, pod: &Object, line: &str) -> Option<String> {
         let rules = role.as_role().iter().map(|rule| (rule, mismatches(rule, request)));
         let (rule, fields) =
             rules.min_by_key(|(_, fields)| (fields.len(), fields.iter().any(|(field, _)| *field == "resources")))?;
-        let is_local = line.contains(&format!("in the namespace \"{}\"", binding.namespace));
+        let is_local = namespace == Some(&binding.namespace);
         match fields[..] {
             [] if !is_own(binding) => {
                 let others = accounts(binding).map(|it| format!("{}/{}", it.namespace.or_empty(), it.name));

@@ -1,9 +1,13 @@
 //! Pods: finds the stage at which a pod is held up.
 
+use corten_client::EventCode;
+
 use super::containers::Container;
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{CLAIM, Context, NODE, STUCK_SECONDS, containers, network_policies, nodes, probes, references, scheduling};
+use crate::messages::nodes::Eviction;
+use crate::messages::{self, Code};
 use crate::object::Object;
 use crate::optional::{OrEmpty, time};
 use crate::report::{Cause, Finding, Source};
@@ -67,6 +71,7 @@ pub(super) fn claims<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
             Lookup::Found(claim) => diagnosis.merge(cx.examine(claim)),
             Lookup::Missing if cx.since(pod.created) >= super::SETTLE_SECONDS => diagnosis.add(
                 Finding::new(Cause::MissingClaim, pod, format!("PersistentVolumeClaim {name:?} does not exist."))
+                    .lacking(CLAIM.1, name)
                     .with(Source::Spec, format!("a volume uses claim {name}"))
                     .next(format!("Create the claim in namespace {}.", pod.namespace))
                     .next(text::edit(pod, "Or correct claimName")),
@@ -188,8 +193,8 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
             return Finding::new(Cause::StartFailed, pod, "The node cannot create the pod's sandbox.")
                 .next(format!("Run `corten doctor` on node {node}, unless the message names a field of the pod."));
         }
-        if let Some(path) = text::between(&event.message, "the volume's data is missing: path \"", "\"") {
-            let path = text::word(path);
+        if let Some(EventCode::VolumeDataMissing { path }) = event.code() {
+            let path = text::word(path.to_str().unwrap_or_default());
             let image = path.strip_suffix(".img");
             let is_lost = |claim: &&Object| {
                 image.unwrap_or(path).rsplit('/').next() == claim.as_claim().spec.volume_name.as_deref()
@@ -203,7 +208,7 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
                 .next(format!("Restore it with `{restore}` on a server, or put a copy at {path} on that node."))
                 .next(format!("Or accept the loss and start empty: {create}delete the claim and the pod."));
         }
-        let volume = text::between(&event.message, "for volume \"", "\"");
+        let volume = messages::nodes::volume(&event.message);
         let volume = volume.map_or_else(|| "A volume".to_owned(), |name| format!("Volume {name:?}"));
         Finding::new(Cause::VolumeMountFailed, pod, format!("{volume} cannot be mounted."))
             .next(format!("Make its source available on node {node}."))
@@ -215,10 +220,10 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
 fn failed<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
     let (reason, message) = (pod.as_pod().status.reason.or_empty(), pod.as_pod().status.message.or_empty());
     let finding = if reason == "Evicted" {
-        let change = match () {
-            () if message.contains("emory") => "Raise the memory request to what the pod uses",
-            () if message.contains("limit") => "Write less to local storage, or raise the limit that was exceeded",
-            () => "Free resources on the node, or request what the pod uses",
+        let change = match Eviction::find(message) {
+            Some(Eviction::Memory) => "Raise the memory request to what the pod uses",
+            Some(Eviction::StorageLimit) => "Write less to local storage, or raise the limit that was exceeded",
+            None => "Free resources on the node, or request what the pod uses",
         };
         Finding::new(Cause::Evicted, pod, "The node evicted the pod.").next(text::edit(pod, change))
     } else {
@@ -226,13 +231,12 @@ fn failed<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         if containers.has_findings() {
             return containers;
         }
-        let summary =
-            if reason.is_empty() { "The pod failed.".to_owned() } else { format!("The pod failed: {reason}.") };
+        let finding = Finding::new(Cause::PodFailed, pod, "The pod failed.");
         let step = match reason {
             "DeadlineExceeded" => text::edit(pod, "Raise activeDeadlineSeconds"),
             _ => format!("See {}, then recreate the pod.", kubectl(pod, format!("describe {}", text::name(pod)))),
         };
-        Finding::new(Cause::PodFailed, pod, summary).next(step)
+        if reason.is_empty() { finding } else { finding.because(reason) }.next(step)
     };
     finding.with(Source::Status, message).with(Source::Spec, format!("node: {}", pod.pod.node)).into()
 }

@@ -11,7 +11,7 @@ use super::{Context, SETTLE_SECONDS, STUCK_SECONDS, network_policies};
 use crate::log::Log;
 use crate::object::{Listeners, Object, Port};
 use crate::optional::OrEmpty;
-use crate::report::{Cause, Finding, Severity, Source};
+use crate::report::{Cause, Detail, Finding, Severity, Source};
 
 pub(super) const LISTEN_ON_ALL: &str = "Configure the program to listen on 0.0.0.0.";
 /// The most workloads behind one Service that are checked.
@@ -82,9 +82,7 @@ pub(super) fn examine(
 
 /// Whether a finding of a Service is about another of its ports.
 pub(super) fn concerns_another(finding: &Finding, port: i32) -> bool {
-    finding.cause == Cause::WrongTargetPort
-        && finding.path.len() == 1
-        && !finding.summary.starts_with(&format!("Port {port} "))
+    finding.path.len() == 1 && matches!(finding.detail, Some(Detail::Port(other)) if other != port)
 }
 
 /// Returns the port of a pod to which a port of a Service is forwarded.
@@ -172,7 +170,9 @@ impl Route<'_> {
         });
         let declared = text::list(declared.collect::<BTreeSet<_>>());
         let evidence = format!("the pods declare {}", if declared.is_empty() { "no ports" } else { &declared });
-        Finding::new(Cause::WrongTargetPort, self.service, summary).with(Source::Spec, evidence)
+        Finding::new(Cause::WrongTargetPort, self.service, summary)
+            .with_detail(Detail::Port(self.port.port))
+            .with(Source::Spec, evidence)
     }
 
     fn undeclared(&self, problem: &str) -> Finding {

@@ -7,11 +7,13 @@ use super::containers::{Container, run_seconds};
 use super::log_causes::Explanation;
 use super::{Context, ports, text};
 use crate::log::{Log, LogTail, has_any};
+use crate::messages::Code;
+use crate::messages::logs::Symptom;
+use crate::messages::nodes::{self, ProbeFailure, ProbeKind};
 use crate::object::{Event, Object};
 use crate::optional::{OrEmpty, time};
 use crate::report::{Cause, Finding, Source};
 
-const NO_PROGRAM: [&str; 3] = ["executable file not found", "\": stat ", "command not found"];
 const CORRECT_PORT: &str = "Give the probe a port number, or a name from the container's ports";
 const USE_OTHER_PROBE: &str =
     "Use an httpGet or tcpSocket probe, or a program of the image with each word as one element";
@@ -27,13 +29,13 @@ pub(super) fn unready(cx: &Context<'_>, container: Container<'_>) -> Option<Find
     if seconds < seconds_for(probe, attempts).max(super::SETTLE_SECONDS) {
         return None;
     }
-    let event = failure(cx, container, "Readiness");
+    let event = failure(cx, container, ProbeKind::Readiness);
     // After a slow startup probe, the readiness probe may not have run yet.
     let startup = container.spec.startup_probe.as_ref();
     if event.is_none() && startup.is_some_and(|startup| seconds < seconds_for(startup, threshold(startup))) {
         return None;
     }
-    let is_refused = event.is_some_and(|event| event.message.contains("refused"));
+    let is_refused = event.is_some_and(|event| ProbeFailure::Refused.is_in(&event.message));
     // The program is still starting, or has opened the port since the last probe.
     let handler = Handler::of(probe).filter(|handler| handler.host.is_none());
     let port = handler.and_then(|handler| handler.number(container.pod));
@@ -74,49 +76,47 @@ impl<'a> Handler<'a> {
 /// Reports an exit that a liveness or startup probe caused.
 pub(super) fn killed(cx: &Context<'_>, container: Container<'_>, exit: &Exit) -> Option<Finding> {
     let probes = [
-        ("livenessProbe", &container.spec.liveness_probe, "Liveness", Cause::LivenessProbeFailed),
-        ("startupProbe", &container.spec.startup_probe, "Startup", Cause::StartupProbeFailed),
+        ("livenessProbe", &container.spec.liveness_probe, ProbeKind::Liveness, Cause::LivenessProbeFailed),
+        ("startupProbe", &container.spec.startup_probe, ProbeKind::Startup, Cause::StartupProbeFailed),
     ];
-    let failed = probes.into_iter().filter_map(|(field, probe, name, cause)| {
+    let failed = probes.into_iter().filter_map(|(field, probe, kind, cause)| {
         let probe = probe.as_ref()?;
         // A shorter run ended before the probe could fail often enough.
         if run_seconds(exit) < seconds_for(probe, threshold(probe) - 1) {
             return None;
         }
-        let event = failure(cx, container, name)?;
+        let event = failure(cx, container, kind)?;
         // Repeated events are rate-limited, so an older one counts if the exit looks like a response to SIGTERM.
         let is_stopped = [0, 137, 143].contains(&exit.exit_code);
         // A startup probe also fails during a start that succeeds, so its last failure must be near the end.
         let slack = period(probe) + container.pod.as_pod().spec.termination_grace_period_seconds.unwrap_or(30);
         let is_timely = cx.since(event.time()) <= cx.since(time(&exit.finished_at)) + slack;
         let could_be_startup = run_seconds(exit) <= seconds_for(probe, threshold(probe)) + slack + 1;
-        ((is_stopped || is_timely) && (name == "Liveness" || could_be_startup))
-            .then_some((field, probe, name, cause, event))
+        ((is_stopped || is_timely) && (kind == ProbeKind::Liveness || could_be_startup))
+            .then_some((field, probe, kind, cause, event))
     });
-    let (field, probe, name, cause, event) = failed.min_by_key(|(.., event)| cx.since(event.time()))?;
-    let finding = container.finding(cause, format!("is killed because it fails its {} probe", name.to_lowercase()));
+    let (field, probe, _, cause, event) = failed.min_by_key(|(.., event)| cx.since(event.time()))?;
+    let finding =
+        container.finding(cause, format!("is killed because it fails its {} probe", field.trim_end_matches("Probe")));
     Some(explain(cx, finding, container, field, probe, Some(event)))
 }
 
 /// Reports a probe that cannot be executed. That is not a failure, so the node never restarts the container.
 pub(super) fn cannot_run(pod: &Object, event: &Event) -> Option<Finding> {
-    let (probe, error) = event.message.split_once(" probe errored").filter(|_| event.reason == "Unhealthy")?;
+    let error = nodes::probe_error(&event.message).filter(|_| event.reason == "Unhealthy")?;
     let (problem, change) = match () {
-        () if has_any(error, &NO_PROGRAM) => ("its program is not in the image", USE_OTHER_PROBE),
-        () if error.contains(": port ") && error.ends_with("not found") => {
-            ("its named port does not exist", CORRECT_PORT)
-        }
+        () if ProbeFailure::NoProgram.is_in(error) => ("its program is not in the image", USE_OTHER_PROBE),
+        () if ProbeFailure::NoNamedPort.is_in(error) => ("its named port does not exist", CORRECT_PORT),
         () => return None,
     };
-    let finding = |cause| {
-        let summary = format!("The {} probe cannot run: {problem}.", probe.to_lowercase());
-        Finding::new(cause, pod, summary).with_event(Some(event)).next(text::edit(pod, change))
+    let finding = match ProbeKind::parse(&event.message)? {
+        ProbeKind::Liveness => {
+            Finding::new(Cause::LivenessProbeFailed, pod, "The liveness probe cannot run.").warning()
+        }
+        ProbeKind::Startup => Finding::new(Cause::StartupProbeFailed, pod, "The startup probe cannot run."),
+        ProbeKind::Readiness => return None,
     };
-    match probe {
-        "Liveness" => Some(finding(Cause::LivenessProbeFailed).warning()),
-        "Startup" => Some(finding(Cause::StartupProbeFailed)),
-        _ => None,
-    }
+    Some(finding.because(problem).with_event(Some(event)).next(text::edit(pod, change)))
 }
 
 /// Returns how long a container's probes allow it to be unready after it starts.
@@ -137,16 +137,15 @@ fn seconds_for(probe: &Probe, attempts: i64) -> i64 {
     i64::from(probe.initial_delay_seconds.unwrap_or(0)) + period(probe).saturating_mul(attempts)
 }
 
-fn failure<'a>(cx: &Context<'a>, container: Container<'_>, probe: &str) -> Option<&'a Event> {
+fn failure<'a>(cx: &Context<'a>, container: Container<'_>, kind: ProbeKind) -> Option<&'a Event> {
     let mut events = cx.warnings(container.pod).iter().filter(|event| event.reason == "Unhealthy");
-    events.find(|event| event.message.starts_with(probe) && event.is_about_container(container.name))
+    events.find(|event| ProbeKind::parse(&event.message) == Some(kind) && event.is_about_container(container.name))
 }
 
 /// Whether nothing suggests that a probe which kills the container has the wrong port.
 fn is_slow_start(cx: &Context<'_>, container: Container<'_>, field: &str, port: Option<i32>) -> bool {
     let pod = container.pod;
-    let has_listened =
-        |log: &LogTail| log.recent().any(|line| has_any(&line.to_lowercase(), &["listen", "running on"]));
+    let has_listened = |log: &LogTail| log.recent().any(|line| Symptom::Listening.is_in(&line.to_lowercase()));
     cx.is_targeted
         && field != "readinessProbe"
         && (pod.pod.ports.is_empty() || pod.pod.ports.iter().any(|declared| Some(declared.container_port) == port))
@@ -191,7 +190,7 @@ fn explain(
     {
         return Explanation::new(format!("it has no port named {name:?}"), edit(CORRECT_PORT)).apply(finding);
     }
-    let is_refused = handler.is_some() && message.contains("refused");
+    let is_refused = handler.is_some() && ProbeFailure::Refused.is_in(&message);
     if is_refused
         && container.is_running()
         && let Some(listeners) = cx.listeners(container.pod, "TCP")
@@ -206,7 +205,7 @@ fn explain(
     let is_https = http.is_some_and(|http| http.scheme.or_empty() == "HTTPS");
     let mut variables = container.env().iter();
     let limits_hosts = variables.any(|it| has_any(it.name.as_str(), &["ALLOWED_HOSTS", "TRUSTED_DOMAINS"]));
-    let has = |parts: &[&str]| has_any(&message, parts);
+    let has = |failure: ProbeFailure| failure.is_in(&message);
     let (problem, change) = match () {
         () if is_refused && is_slow_start(cx, container, field, number) => (
             "its port is not open by then, so it is probably killed while it still starts",
@@ -216,25 +215,25 @@ fn explain(
             "its port is closed",
             "Correct the probe's port, listen on 0.0.0.0, or allow a slower start with a startupProbe",
         ),
-        () if has(&NO_PROGRAM) => ("the probe's program is not in the image", USE_OTHER_PROBE),
-        () if is_https && has(&["corrupt message", "http response to https"]) => {
+        () if has(ProbeFailure::NoProgram) => ("the probe's program is not in the image", USE_OTHER_PROBE),
+        () if is_https && has(ProbeFailure::NoTls) => {
             ("the probe uses HTTPS, and the server does not", "Set the probe's scheme to HTTP")
         }
-        () if has(&["statuscode: 404"]) => ("the server does not have the probe's path", "Correct the path"),
-        () if has(&["statuscode: 401", "statuscode: 403"]) => {
+        () if has(ProbeFailure::NotFound) => ("the server does not have the probe's path", "Correct the path"),
+        () if has(ProbeFailure::Unauthorized) => {
             ("the probe's path requires authentication", "Probe a path that is open to all")
         }
-        () if has(&["statuscode: 400"]) && is_tls_port && !is_https => {
+        () if has(ProbeFailure::BadRequest) && is_tls_port && !is_https => {
             ("the server rejects plain HTTP on what seems to be its TLS port", "Set the probe's scheme to HTTPS")
         }
-        () if has(&["statuscode: 400"]) && limits_hosts && http.is_none_or(|http| http.http_headers.is_none()) => (
+        () if has(ProbeFailure::BadRequest) && limits_hosts && http.is_none_or(|http| http.http_headers.is_none()) => (
             "the server allows only some hosts, and the probe's Host header is the pod's address",
             "Give the probe an allowed Host in httpHeaders",
         ),
-        () if has(&["statuscode: 400"]) => {
+        () if has(ProbeFailure::BadRequest) => {
             ("the server rejects the request", "Check the probe's scheme, or set a Host header that the server allows")
         }
-        () if has(&["timed out", "timeout", "deadline"]) => {
+        () if has(ProbeFailure::TimedOut) => {
             ("the response is too slow", "Fix the application, or raise timeoutSeconds")
         }
         () => return finding.next(edit("Fix what the probe checks, or correct the probe")),

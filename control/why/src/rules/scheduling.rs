@@ -7,9 +7,11 @@ use corten_api::quantity::Quantity;
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
 use super::{CLAIM, Context, NODE, SETTLE_SECONDS, STUCK_SECONDS, VOLUME, pods, storage};
+use crate::messages::Code;
+use crate::messages::control_plane::{self as messages, Filter};
 use crate::object::Object;
 use crate::optional::{OrEmpty, quantity};
-use crate::report::{Cause, Finding, Source};
+use crate::report::{Cause, Detail, Finding, Source};
 use crate::snapshot::selector;
 
 pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
@@ -25,10 +27,9 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
     if condition.status != "False" || condition.reason == "SchedulingGated" {
         return unprocessed(cx, pod).map_or_else(Diagnosis::progressing, Into::into);
     }
-    let message = condition.message.split(" preemption: ").next().unwrap_or_default();
-    let message = message.trim_end_matches(" no new claims to deallocate,");
+    let message = messages::filter_results(&condition.message);
     let is_preempting = pod.as_pod().status.nominated_node_name.is_some();
-    let awaits_claim = claims.is_progressing && message.to_lowercase().contains("persistentvolumeclaim");
+    let awaits_claim = claims.is_progressing && Filter::AnyClaim.is_in(message);
     if (is_preempting || awaits_claim) && cx.since(pod.created) < 2 * STUCK_SECONDS {
         return Diagnosis::progressing();
     }
@@ -38,7 +39,8 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
 fn gated(pod: &Object) -> Finding {
     let gates = text::list(pod.as_pod().spec.scheduling_gates.or_empty().iter().map(|gate| gate.name.as_str()));
     let patch = format!(r#"patch {} --type=merge -p '{{"spec":{{"schedulingGates":null}}}}'"#, text::name(pod));
-    Finding::new(Cause::SchedulingGated, pod, format!("The pod is held back by scheduling gates: {gates}."))
+    Finding::new(Cause::SchedulingGated, pod, "The pod is held back by scheduling gates.")
+        .because(&gates)
         .warning()
         .with(Source::Spec, format!("schedulingGates: {gates}"))
         .next(format!("Check the controller that removes them, or remove them: {}.", kubectl(pod, patch)))
@@ -64,43 +66,45 @@ fn unprocessed(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
 
 /// The scheduler names the first filter that each node failed. The nodes that failed last came closest to fitting.
 fn rejected<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
-    let has = |pattern: &str| message.contains(pattern);
+    let has = |filter: Filter| filter.is_in(message);
     let finding =
         |cause: Cause, summary: &str, change: &str| Finding::new(cause, pod, summary).next(text::edit(pod, change));
-    if has("missing required label") && message.matches("node(s) didn't match pod").count() == 1 {
+    let unsatisfied = |rule: &str| {
+        let change = "Add nodes, run fewer replicas, or make the rule a preference";
+        finding(Cause::PodAffinityUnsatisfied, &format!("No node satisfies the {rule}."), change)
+    };
+    if messages::lacks_topology_label(message) {
         let keys = text::list(
             pod.as_pod().spec.topology_spread_constraints.or_empty().iter().map(|rule| rule.topology_key.as_str()),
         );
-        let summary = format!("The nodes lack a label that the topology spread constraints need: {keys}.");
-        finding(Cause::PodAffinityUnsatisfied, &summary, "Label the nodes, or correct topologyKey").into()
-    } else if has("pod affinity") || has("anti-affinity") || has("topology spread") {
-        let rule = match () {
-            () if has("anti-affinity") => "pod anti-affinity",
-            () if has("pod affinity") => "pod affinity",
-            () => "topology spread constraints",
-        };
-        let change = "Add nodes, run fewer replicas, or make the rule a preference";
-        finding(Cause::PodAffinityUnsatisfied, &format!("No node satisfies the {rule}."), change).into()
-    } else if has("Insufficient ") || has("Too many pods") {
+        let summary = "The nodes lack a label that the topology spread constraints need.";
+        finding(Cause::PodAffinityUnsatisfied, summary, "Label the nodes, or correct topologyKey").because(&keys).into()
+    } else if has(Filter::PodAntiAffinity) {
+        unsatisfied("pod anti-affinity").with_detail(Detail::NeedsRoom).into()
+    } else if has(Filter::PodAffinity) {
+        unsatisfied("pod affinity").into()
+    } else if has(Filter::TopologySpread) {
+        unsatisfied("topology spread constraints").into()
+    } else if has(Filter::Resources) {
         insufficient(cx, pod, message).into()
-    } else if has("free ports") {
+    } else if has(Filter::HostPorts) {
         let ports = pod.as_pod().spec.containers.iter().flat_map(|container| container.ports.or_empty());
         let ports = text::list(ports.filter_map(|port| port.host_port).map(|port| port.to_string()));
         let summary = format!("Host port {ports} is in use on every suitable node.");
         finding(Cause::HostPortConflict, &summary, "Use a Service instead of hostPort, or one replica per node").into()
-    } else if has("enough free storage") {
+    } else if has(Filter::StorageCapacity) {
         Finding::new(Cause::Unschedulable, pod, "No node has enough free storage for the pod's new volumes.")
             .next("Free disk space, add a node, or recreate the claim with a smaller size.")
             .next("A volume of the class local-volume takes twice its size, unless its class sets reservePercent.")
             .into()
-    } else if let Some(remedy) = text::between(message, "cannot create the volume (", ")") {
+    } else if let Some(remedy) = messages::volume_remedy(message) {
         let finding = Finding::new(Cause::Unschedulable, pod, "No node can create the pod's new volumes.");
         finding.next(format!("Prepare a node: {remedy}.")).into()
-    } else if !has("olume") && (has("affinity/selector") || has("taint") || has("were unschedulable")) {
+    } else if !has(Filter::AnyVolume) && (has(Filter::NodeAffinity) || has(Filter::Taints)) {
         placement(cx, pod, message)
-    } else if let Some(finding) = has("volumes to bind").then(|| unbound_claim(cx, pod)).flatten() {
+    } else if let Some(finding) = has(Filter::UnboundClaim).then(|| unbound_claim(cx, pod)).flatten() {
         finding.into()
-    } else if let Some(finding) = has("PersistentVolume's node affinity").then(|| stranded(cx, pod)).flatten() {
+    } else if let Some(finding) = has(Filter::VolumeAffinity).then(|| stranded(cx, pod)).flatten() {
         finding.into()
     } else {
         let command = format!("corten explain-scheduling -n {} {}", word(&pod.namespace), word(&pod.name));
@@ -132,8 +136,7 @@ fn stranded(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
 }
 
 fn insufficient(cx: &Context<'_>, pod: &Object, message: &str) -> Finding {
-    let names = message.split("Insufficient ").skip(1).filter_map(|rest| rest.split([',', ' ']).next());
-    let names: Vec<&str> = names.map(|name| name.trim_end_matches('.')).collect();
+    let names = messages::insufficient_resources(message);
     if names.is_empty() {
         return Finding::new(Cause::InsufficientResources, pod, "Every suitable node has its maximum number of pods.")
             .next("Add a node with `corten join`, or remove pods.");
@@ -172,7 +175,7 @@ fn insufficient(cx: &Context<'_>, pod: &Object, message: &str) -> Finding {
 fn placement<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
     let spec = &pod.as_pod().spec;
     let Some(nodes) = cx.list(NODE, "") else {
-        return if message.contains("affinity/selector") { mismatch(pod) } else { tainted(pod, None) }.into();
+        return if Filter::NodeAffinity.is_in(message) { mismatch(pod) } else { tainted(pod, None) }.into();
     };
     let selected: Vec<&Object> =
         nodes.into_iter().filter(|node| matches_node(spec, &node.name, Some(&node.labels))).collect();

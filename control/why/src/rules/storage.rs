@@ -3,10 +3,12 @@
 use corten_api::quantity::Quantity;
 use corten_api::replication::{self, State};
 use corten_api::well_known::COMPOSE_PROJECT_LABEL;
+use corten_client::EventCode;
 
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
 use super::{CLAIM, Context, NODE_WARNING_SECONDS, POD, SETTLE_SECONDS, STUCK_SECONDS, volume_binding};
+use crate::messages::control_plane::is_missing_class;
 use crate::object::{Event, Object, RECENT_SECONDS};
 use crate::optional::{OrEmpty, amount};
 use crate::report::{Cause, Finding, Source};
@@ -59,7 +61,7 @@ fn binding(cx: &Context<'_>, claim: &Object) -> Diagnosis {
                 .next("Create a matching volume, or recreate the claim with a class from `kubectl get storageclass`.");
         return volume_binding::explain(cx, claim, finding).into();
     }
-    let is_reported_missing = event.is_some_and(|event| event.message.ends_with(&format!("{class:?} not found")));
+    let is_reported_missing = event.is_some_and(|event| is_missing_class(&event.message, class));
     match cx.get(STORAGE_CLASS, "", class) {
         Lookup::Missing => missing_class(cx, claim, class).into(),
         Lookup::Unknown if is_reported_missing => missing_class(cx, claim, class).into(),
@@ -117,7 +119,7 @@ fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
                 Finding::new(Cause::ConditionFailed, claim, format!("A snapshot of claim {:?} has failed.", claim.name))
                     .next(format!("Remove the cause, and check {}.", kubectl(claim, "get volumesnapshots")))
             }
-            "VolumeResizeFailed" if is_expanding && event.message.starts_with("on node ") => {
+            "VolumeResizeFailed" if is_expanding && event.code() == Some(EventCode::VolumeFailedOnNode) => {
                 Finding::new(Cause::ConditionFailed, claim, format!("Claim {:?} cannot be expanded.", claim.name))
                     .next("Free space on that node, or lower the request. The volume keeps working at its old size.")
             }
@@ -173,7 +175,7 @@ fn replication(cx: &Context<'_>, claim: &Object) -> Diagnosis {
 }
 
 fn over_claim(claim: &Object, event: &Event) -> Finding {
-    let used = text::between(&event.message, "holds ", ",").and_then(bytes).unwrap_or(0);
+    let used = if let Some(EventCode::VolumeOverClaim { used_bytes }) = event.code() { used_bytes } else { 0 };
     let size = match (used.saturating_add(used / 2) >> 20).next_power_of_two() {
         mebibytes @ ..1024 => format!("{mebibytes}Mi"),
         mebibytes => format!("{}Gi", mebibytes >> 10),
@@ -215,7 +217,7 @@ fn missing_class(cx: &Context<'_>, claim: &Object, class: &str) -> Finding {
 pub(super) fn unprovisioned(cx: &Context<'_>, claim: &Object) -> Finding {
     let name = claim.as_claim().spec.storage_class_name.or_empty();
     let class = cx.get(STORAGE_CLASS, "", name).found();
-    let is_stale = |event: &Event| class.is_some() && event.message.ends_with(&format!("{name:?} not found"));
+    let is_stale = |event: &Event| class.is_some() && is_missing_class(&event.message, name);
     let event = cx.warnings(claim).iter().find(|event| !is_stale(event));
     let provisioner = class.map_or("", |class| &class.as_class().provisioner);
     let summary = match provisioner {
@@ -226,9 +228,8 @@ pub(super) fn unprovisioned(cx: &Context<'_>, claim: &Object) -> Finding {
         _ => format!("Provisioner {provisioner} of StorageClass {name:?} has not responded, and may not be running."),
     };
     let step = match provisioner {
-        _ if event.is_some_and(|event| {
-            event.message.contains(": the data source ") || event.message.contains(": on node ")
-        }) =>
+        _ if let Some(EventCode::DataSourceUnavailable | EventCode::VolumeFailedOnNode) =
+            event.and_then(Event::code) =>
         {
             "Remove the cause that the event names. The claim is retried.".to_owned()
         }

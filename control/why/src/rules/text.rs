@@ -64,11 +64,6 @@ pub(super) fn edit_object(object: &Object, change: &str) -> String {
     format!("{change}: {}.", kubectl(object, format!("edit {}", name(object))))
 }
 
-/// Returns the text between `before` and the next `after`, or the end.
-pub(super) fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
-    text.split_once(before)?.1.split(after).next()
-}
-
 /// Joins the first few entries.
 pub(super) fn list<T: AsRef<str>>(entries: impl IntoIterator<Item = T>) -> String {
     let entries: Vec<T> = entries.into_iter().collect();

@@ -9,12 +9,9 @@ use corten_api::api::core::v1::EnvVar;
 use super::containers::Container;
 use super::log_causes::Explanation;
 use super::{CLAIM, Context, SERVICE, SETTLE_SECONDS, text};
-use crate::log::has_any;
+use crate::messages::Code;
+use crate::messages::logs::{self, Symptom};
 use crate::optional::OrEmpty;
-
-const UNSET: [&str; 5] = ["not set", "unbound variable", "environment variable", "os.environ", "resolve placeholder"];
-const LOGIN_FAILURES: [&str; 5] =
-    ["authentication failed", "access denied for", "wrongpass", "invalid password", "invalid header"];
 
 pub(super) fn find<'a>(container: Container<'a>, name: &str) -> Option<&'a EnvVar> {
     container.env().iter().rfind(|variable| variable.name == name)
@@ -46,10 +43,8 @@ fn references(text: &str) -> impl Iterator<Item = &str> {
 /// Explains a lowercase line about a bad port by the variables that Services set.
 pub(super) fn service_link(cx: &Context<'_>, container: Container<'_>, line: &str) -> Option<Explanation> {
     let pod = container.pod;
-    let address = text::between(line, "tcp://", ":");
-    let is_bad_port = line.split(|c: char| !c.is_alphabetic()).any(|word| word == "port")
-        && has_any(line, &["invalid port", "must be", "should be", "parse", "out of range"]);
-    if pod.as_pod().spec.enable_service_links == Some(false) || address.is_none() && !is_bad_port {
+    let address = logs::service_link_address(line);
+    if pod.as_pod().spec.enable_service_links == Some(false) || address.is_none() && !logs::is_bad_port(line) {
         return None;
     }
     let mut services = cx.list(SERVICE, &pod.namespace)?;
@@ -80,7 +75,7 @@ pub(super) fn changed_password(cx: &Context<'_>, container: Container<'_>, log: 
         let mut claims = cx.list(CLAIM, namespace).unwrap_or_default().into_iter();
         modified.is_some() && claims.any(|claim| cx.since(claim.created) > cx.since(modified) + SETTLE_SECONDS)
     };
-    let mut names = secret_names(container).into_iter().filter(|_| has_any(log, &LOGIN_FAILURES));
+    let mut names = secret_names(container).into_iter().filter(|_| Symptom::LoginFailed.is_in(log));
     let name = cx.optionally(|| names.find(is_newer))?;
     Some(Explanation::new(
         format!("its login fails, and Secret {name:?} has changed since a volume of the namespace was created"),
@@ -91,7 +86,7 @@ pub(super) fn changed_password(cx: &Context<'_>, container: Container<'_>, log: 
 /// Names the Secrets to check if a lowercase log suggests a bad value.
 pub(super) fn suspect_secrets(container: Container<'_>, log: &str) -> Option<String> {
     let names = secret_names(container);
-    (!names.is_empty() && (has_any(log, &["\\n'", "\\n\"", "%0a"]) || has_any(log, &LOGIN_FAILURES))).then(|| {
+    (!names.is_empty() && (Symptom::TrailingNewline.is_in(log) || Symptom::LoginFailed.is_in(log))).then(|| {
         format!("Check Secret {} for a wrong value, or a trailing newline from echo without -n.", text::list(names))
     })
 }
@@ -102,7 +97,7 @@ pub(super) fn unset(container: Container<'_>, log: &str) -> Option<String> {
     let names = text::list(sources.filter_map(|source| {
         source.secret_ref.as_ref().map(|secret| &secret.name).or(source.config_map_ref.as_ref().map(|map| &map.name))
     }));
-    (!names.is_empty() && has_any(log, &UNSET)).then(|| {
+    (!names.is_empty() && Symptom::UnsetVariable.is_in(log)).then(|| {
         format!(
             "envFrom needs one key for each variable in {names}: load a file with --from-env-file, not --from-file."
         )

@@ -3,10 +3,10 @@
 use super::finding::Diagnosis;
 use super::text::{self, kubectl};
 use super::{Context, DAEMON_SET, POD, REPLICA_SET, REPLICATION_CONTROLLER, SETTLE_SECONDS, STATEFUL_SET, admission};
-use crate::log::has_any;
+use crate::messages::control_plane::is_exclusive_volume;
 use crate::object::{LabelMap, Object, RECENT_SECONDS};
 use crate::optional::OrEmpty;
-use crate::report::{Cause, Finding, Source};
+use crate::report::{Cause, Detail, Finding, Source};
 
 pub(super) fn deployment<'a>(cx: &Context<'a>, deployment: &'a Object) -> Diagnosis {
     let sets = cx.owned(REPLICA_SET, deployment, &match_labels(deployment)).unwrap_or_default();
@@ -64,8 +64,8 @@ pub(super) fn deployment<'a>(cx: &Context<'a>, deployment: &'a Object) -> Diagno
 fn may_need_room(finding: &Finding) -> bool {
     use Cause::{HostPortConflict, InsufficientResources, QuotaExceeded};
     matches!(finding.cause, HostPortConflict | InsufficientResources | QuotaExceeded)
-        || has_any(&finding.summary, &["anti-affinity", "in use on the node"])
-        || finding.evidence.iter().any(|it| has_any(&it.text, &["ReadWriteOncePod", "Multi-Attach"]))
+        || finding.detail == Some(Detail::NeedsRoom)
+        || finding.evidence.iter().any(|it| is_exclusive_volume(&it.text))
 }
 
 /// Examines a ReplicaSet, ReplicationController, StatefulSet or DaemonSet.

@@ -20,6 +20,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use corten_shim::{Container, Mount, SharedMemory, WritableLayer, mount_overlay, normalize};
+use corten_spec::Hint;
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_change, move_mount,
@@ -153,12 +154,8 @@ fn attach(source: &OwnedFd, root: &Path, target: &Path, owner: u32) -> Result<()
             let on_dir =
                 rustix::fs::fstat(&destination).map(|stat| rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir());
             match (is_dir, on_dir) {
-                (true, Ok(false)) => {
-                    format!("{message}; hint: a directory is mounted on the file {}", target.display())
-                }
-                (false, Ok(true)) => {
-                    format!("{message}; hint: a file is mounted on the directory {}", target.display())
-                }
+                (true, Ok(false)) => Hint::append(&message, &Hint::DirectoryOnFile.with(&[&target.display()])),
+                (false, Ok(true)) => Hint::append(&message, &Hint::FileOnDirectory.with(&[&target.display()])),
                 _ => message,
             }
         },

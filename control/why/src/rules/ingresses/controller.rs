@@ -2,6 +2,7 @@
 
 use corten_api::well_known::INGRESS_CLASS;
 
+use crate::messages::ingress as messages;
 use crate::object::{Event, Object};
 use crate::report::{Cause, Finding};
 use crate::rules::finding::Diagnosis;
@@ -51,7 +52,7 @@ pub(super) fn add_problems(cx: &Context<'_>, object: &Object, diagnosis: &mut Di
 }
 
 fn without_class(ingress: &Object, event: &Event) -> Finding {
-    let summary = match text::between(&event.message, "its class ", " does not exist") {
+    let summary = match messages::missing_class(&event.message) {
         Some(class) => format!("IngressClass {class:?} does not exist."),
         None => "It has no class, so no controller serves it.".to_owned(),
     };
@@ -63,11 +64,11 @@ fn without_class(ingress: &Object, event: &Event) -> Finding {
 }
 
 fn expiring(object: &Object, event: &Event) -> Finding {
-    let key = text::between(&event.message, "TLS Secret ", " ").unwrap_or_default();
+    let (key, is_overdue) = messages::expiring_secret(&event.message);
     let finding =
         Finding::new(Cause::CertificateExpiring, object, format!("The certificate in Secret {key} expires soon."))
             .warning();
-    if event.message.ends_with("renewal is overdue") {
+    if is_overdue {
         let describe = kubectl(object, format!("describe {}", text::name(object)));
         return finding
             .next(format!("Remove the cause of the failed renewal; see {describe}, or the log of its issuer."));

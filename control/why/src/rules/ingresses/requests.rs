@@ -1,5 +1,7 @@
 //! Routes whose real requests keep failing, as the nodes' proxies report them.
 
+use crate::messages::Code;
+use crate::messages::ingress::{self as messages, RequestFailure};
 use crate::object::{Event, Object};
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
@@ -14,8 +16,7 @@ pub(super) fn add_failures(cx: &Context<'_>, route: &Object, diagnosis: &mut Dia
     let is_explained =
         diagnosis.has_errors() || diagnosis.findings.iter().any(|finding| finding.cause == Cause::NoEndpoints);
     for event in cx.warnings(route).iter().filter(|event| cx.since(event.time()) < NODE_WARNING_SECONDS) {
-        let service = text::between(&event.message, "to Service ", ":").and_then(|key| key.split_once('/'));
-        let (namespace, service) = service.unwrap_or((&route.namespace, ""));
+        let (namespace, service) = messages::service(&event.message).unwrap_or((&route.namespace, ""));
         let finding = match event.reason.as_str() {
             "BackendProtocolMismatch" => wrong_protocol(route, event, service),
             "PathNotFound" => {
@@ -36,7 +37,7 @@ pub(super) fn add_failures(cx: &Context<'_>, route: &Object, diagnosis: &mut Dia
 }
 
 fn wrong_protocol(route: &Object, event: &Event, service: &str) -> Finding {
-    let sent = text::between(&event.message, "backend-protocol ", ",").unwrap_or("HTTP");
+    let sent = messages::backend_protocol(&event.message).unwrap_or("HTTP");
     let (likely, other) = match sent {
         "HTTP" => ("HTTPS", "GRPC"),
         "HTTPS" => ("HTTP", "GRPC"),
@@ -87,21 +88,21 @@ fn not_found(route: &Object, service: &str) -> Finding {
 }
 
 fn failing(route: &Object, event: &Event, namespace: &str, service: &str) -> Finding {
-    let (problem, advice) = interpret(&event.message);
+    let failure = RequestFailure::find(&event.message);
+    let (problem, advice) = failure.map_or((None, "Look for the application's error."), interpret);
     // It names no Service, so that the finding stays the same if another one of the route fails too.
     let start =
         if event.reason == "RecentFailures" { "Recent requests have failed" } else { "Its requests keep failing" };
     let summary = problem.map_or_else(|| format!("{start}."), |problem| format!("{start}: {problem}."));
     let mut finding = Finding::new(Cause::RequestsFailing, route, summary).next(advice);
-    if event.message.contains("status 404") {
+    if RequestFailure::NotFound.is_in(&event.message) {
         let paths =
             route.as_ingress().paths().map(|path| format!("path {} ({})", path.path.or_empty(), path.path_type));
         finding = finding.with(Source::Spec, text::list(paths));
     }
-    let annotations = route.as_ingress().annotations.iter();
-    for (key, value) in annotations
-        .filter(|(key, _)| key.split_once('/').is_some_and(|(_, name)| advice.contains(name) && name.contains('-')))
-    {
+    let names = failure.map(related_annotations).unwrap_or_default();
+    let is_related = |key: &str| key.split_once('/').is_some_and(|(_, name)| names.contains(&name));
+    for (key, value) in route.as_ingress().annotations.iter().filter(|(key, _)| is_related(key)) {
         finding = finding.with(Source::Spec, format!("{key}: {value}"));
     }
     if service.is_empty() {
@@ -114,66 +115,67 @@ fn failing(route: &Object, event: &Event, namespace: &str, service: &str) -> Fin
     ))
 }
 
-/// Returns the problem that the message of an event shows, if the message does not state it, and the advice.
-fn interpret(message: &str) -> (Option<&'static str>, &'static str) {
-    let has = |part: &str| message.contains(part);
-    let (problem, advice) = match () {
-        () if has("leads back") => (
+fn related_annotations(failure: RequestFailure) -> &'static [&'static str] {
+    match failure {
+        RequestFailure::RedirectLoop => &["rewrite-target", "app-root", "permanent-redirect"],
+        RequestFailure::AddressDenied => &["allowlist-source-range", "whitelist-source-range"],
+        RequestFailure::BodyOverRouteLimit => &["proxy-body-size"],
+        RequestFailure::RateLimited => &["limit-rps", "limit-rpm", "limit-connections"],
+        RequestFailure::NotFound => &["rewrite-target"],
+        RequestFailure::Slow => &["proxy-read-timeout"],
+        _ => &[],
+    }
+}
+
+/// Returns the problem, if the event's message does not state it, and the advice.
+fn interpret(failure: RequestFailure) -> (Option<&'static str>, &'static str) {
+    use RequestFailure as F;
+
+    let (problem, advice) = match failure {
+        F::RedirectLoop => (
             "they end in a redirect loop",
             "The proxy terminates TLS, so make the application trust X-Forwarded-Proto instead of redirecting to HTTPS. Also check rewrite-target, app-root and permanent-redirect.",
         ),
-        () if has("redirect to each other") => (
+        F::SessionLoop => (
             "they loop between two pages, as when a session is lost after signing in",
             "If each pod has its own sessions, share them, or set ingress.corten.dev/affinity to cookie. Also check the cookie's domain, path and Secure flag.",
         ),
-        () if has("untrusted proxy") => (
+        F::UntrustedProxy => (
             "a proxy in front terminates TLS, so the redirect to HTTPS loops",
             "Add its addresses to ingress-trusted-proxies, or have it connect with HTTPS.",
         ),
-        () if has("internal host") => (
+        F::InternalRedirect => (
             "the backend redirects to an address that clients cannot reach",
             "Configure the application's public URL, or relative redirects.",
         ),
-        () if has("no route matches") => (
+        F::NoRule => (
             "they are for paths of its host that no rule covers",
             "The access log has the paths. If the application links or redirects to them, configure its base path. If they are meant to be public, add rules of type Prefix.",
         ),
-        () if has("your address") => (
+        F::AddressDenied => (
             "the client's address is not allowed",
             "Compare allowlist-source-range or whitelist-source-range with the access log. Behind a proxy, set ingress-trusted-proxies.",
         ),
-        () if has("proxy-body-size") => ("their bodies exceed the route's limit", "Raise proxy-body-size."),
-        () if has("status 413") => ("their bodies exceed the backend's own limit", "Raise it in the application."),
-        () if has("status 429") => {
+        F::BodyOverRouteLimit => ("their bodies exceed the route's limit", "Raise proxy-body-size."),
+        F::BodyOverBackendLimit => ("their bodies exceed the backend's own limit", "Raise it in the application."),
+        F::RateLimited => {
             ("they exceed a rate limit", "Raise limit-rps, limit-rpm or limit-connections, or the application's limit.")
         }
-        () if has("status 404") => (
+        F::NotFound => (
             "the backend does not know their paths",
             "Compare its paths with the route's, and with any rewrite-target.",
         ),
-        () if has("status 40") && has("the backend sent") => {
+        F::Rejected => {
             ("the backend rejects them", "Check that it accepts the route's host name, and its access rules.")
         }
-        () => return (None, general_advice(message)),
+        F::Authentication => ("", "Check the route's authentication service or identity provider."),
+        F::NoEndpoint => ("", "Check that the Service has ready endpoints for this port, with the same port name."),
+        F::Refused => ("", "The program must listen on the Service's targetPort, and on 0.0.0.0, not on 127.0.0.1."),
+        F::Handshake => ("", "Compare the backend's certificate with the route's TLS settings."),
+        F::Unreachable => ("", "Check that network policies and firewalls admit the ingress proxy."),
+        F::Slow => {
+            ("", "Find out why the backend is slow. If it needs the time, raise ingress.corten.dev/proxy-read-timeout.")
+        }
     };
-    (Some(problem), advice)
-}
-
-fn general_advice(message: &str) -> &'static str {
-    let has = |part: &str| message.contains(part);
-    if has("authentication service") || has("identity provider") {
-        "Check the route's authentication service or identity provider."
-    } else if has("no ready endpoint") {
-        "Check that the Service has ready endpoints for this port, with the same port name."
-    } else if has("Connection refused") {
-        "The program must listen on the Service's targetPort, and on 0.0.0.0, not on 127.0.0.1."
-    } else if has("TLS handshake") {
-        "Compare the backend's certificate with the route's TLS settings."
-    } else if has("cannot connect") {
-        "Check that network policies and firewalls admit the ingress proxy."
-    } else if has("status 504") || has("status 499") {
-        "Find out why the backend is slow. If it needs the time, raise ingress.corten.dev/proxy-read-timeout."
-    } else {
-        "Look for the application's error."
-    }
+    (Some(problem).filter(|problem| !problem.is_empty()), advice)
 }

@@ -1,9 +1,9 @@
 //! The servers that a pod's variables name. Many programs do not log which of them they cannot reach.
 
 use super::Mistake;
+use crate::messages::connections::FailedConnection;
 use crate::object::Object;
 use crate::report::{Cause, Source};
-use crate::rules::connections::FailedConnection;
 use crate::rules::containers::Container;
 use crate::rules::{Context, dependencies, network_policies, text};
 use crate::snapshot::Lookup;
@@ -29,10 +29,7 @@ pub(super) fn pod<'a>(cx: &Context<'a>, pod: &'a Object) -> Vec<Mistake> {
             container.finding(Cause::ConnectionFailed, format!("will fail if it uses the server in variable {name}"));
         let finding = finding.with(Source::Spec, format!("env: {name}"));
         let explained = dependencies::explain(cx, container, &connection, "", &finding).unwrap_or_default();
-        let errors = explained
-            .findings
-            .into_iter()
-            .filter(|it| it.severity == finding.severity && it.summary != finding.summary);
+        let errors = explained.findings.into_iter().filter(|it| it.severity == finding.severity && it.is_explained());
         mistakes.extend(errors.map(|finding| match finding.cause {
             Cause::NetworkPolicyBlocked => Mistake::Likely(finding.warning()),
             _ => Mistake::Possible(finding.warning()),

@@ -57,15 +57,15 @@ const BEFORE_HOST: [&str; 18] = [
     "waiting for ",
 ];
 
-pub(super) struct FailedConnection {
-    pub(super) host: String,
-    pub(super) port: Option<i32>,
+pub(crate) struct FailedConnection {
+    pub(crate) host: String,
+    pub(crate) port: Option<i32>,
     /// Whether the name did not resolve.
-    pub(super) is_lookup: bool,
+    pub(crate) is_lookup: bool,
 }
 
 impl FailedConnection {
-    pub(super) fn parse(line: &str) -> Option<Self> {
+    pub(crate) fn parse(line: &str) -> Option<Self> {
         let line = line.to_ascii_lowercase().replace("[::1]:", "localhost:").replace(" ::1:", " localhost:");
         let is_lookup = has_any(&line, &LOOKUP_FAILURES);
         if !is_lookup && !has_any(&line, &CONNECTION_FAILURES) {
@@ -87,7 +87,7 @@ impl FailedConnection {
     }
 
     /// Parses a variable that names another pod's server, as a URL or as a host.
-    pub(super) fn configured(name: &str, value: &str) -> Option<Self> {
+    pub(crate) fn configured(name: &str, value: &str) -> Option<Self> {
         let is_host = ["_HOST", "PGHOST", "_ADDR"].iter().any(|ending| name.ends_with(ending));
         let (scheme, rest) = value.split_once("://").or(is_host.then_some(("", value)))?;
         // A password must not be taken for the host, which is looked up.
@@ -102,7 +102,7 @@ impl FailedConnection {
     }
 
     /// Parses the condition of a loop such as `until nc -z db 5432; do sleep 1; done`.
-    pub(super) fn awaited(script: &str) -> Option<Self> {
+    pub(crate) fn awaited(script: &str) -> Option<Self> {
         let (_, rest) = script.split_once("until ").or_else(|| script.split_once("while ! "))?;
         let condition = rest.split([';', '\n', '|']).next()?;
         let marks = ["http://", "https://", " -h ", "--host=", "nslookup ", "getent hosts ", "nc -"];
