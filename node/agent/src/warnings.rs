@@ -10,7 +10,7 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Event, EventSource, ObjectReference};
 use corten_api::meta::{ObjectMeta, Time};
 use corten_base::chain;
-use corten_client::Api;
+use corten_client::{Api, EventCode};
 use kube::api::{Patch, PatchParams, PostParams};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -39,6 +39,9 @@ pub struct Warning {
     pub reason: String,
     /// The message of the Event.
     pub message: String,
+    /// The code of the Event, if programs need more than its reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<EventCode>,
 }
 
 /// The reporting component and the warning, by the name of the Event.
@@ -113,7 +116,8 @@ impl Warnings {
     }
 
     async fn write(&self, name: &str, component: String, warning: &Warning, has_ended: bool) -> kube::Result<()> {
-        let Warning { object, reason, message } = warning;
+        let Warning { object, reason, message, code } = warning;
+        let annotations = code.as_ref().filter(|_| !has_ended).and_then(EventCode::annotations);
         let api: Api<Event> =
             Api::namespaced(self.config.client.clone(), object.namespace.as_deref().unwrap_or_default());
         let now = Time(self.config.clock.now());
@@ -123,13 +127,14 @@ impl Warnings {
             json!({"type": "Warning", "reason": reason, "message": message})
         };
         change["lastTimestamp"] = json!(now);
+        change["metadata"] = json!({"annotations": annotations});
         match api.patch(name, &PatchParams::default(), &Patch::Merge(change)).await {
             Err(kube::Error::Api(status)) if status.code == 404 && has_ended => return Ok(()),
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             result => return result.map(drop),
         }
         let event = Event {
-            metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
+            metadata: ObjectMeta { name: Some(name.to_owned()), annotations, ..ObjectMeta::default() },
             involved_object: object.clone(),
             type_: Some("Warning".to_owned()),
             reason: Some(reason.clone()),

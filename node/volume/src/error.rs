@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The image does not exist.
-    // `corten why` recognizes the start of this message.
     #[error(
         "the volume's data is missing: path {0:?} does not exist; restore it with `corten backup restore`, or delete the claim \
          to start with an empty volume"

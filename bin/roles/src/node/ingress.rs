@@ -38,7 +38,7 @@ pub(super) fn start(
         move_to_cgroup: Arc::clone(&config.network.processes.move_to_cgroup),
         publish_logs: Box::new(move |directory| log_agent.add_system_logs(PROXY_PROGRAM.name, directory)),
         publish_problems: Box::new(move |problems| {
-            let warning = |(object, Problem { reason, message, .. })| Warning { object, reason, message };
+            let warning = |(object, Problem { reason, message, .. })| Warning { object, reason, message, code: None };
             warning_agent.set_warnings("ingress-proxy", problems.into_iter().map(warning).collect());
         }),
     };

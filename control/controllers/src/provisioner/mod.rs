@@ -17,7 +17,7 @@ use corten_api::api::storage::v1::StorageClass;
 use corten_api::local_volume::{DRIVER, SOURCE_ATTRIBUTE, SUPPORT_ANNOTATION, attribute};
 use corten_api::replication::{self, Replication};
 use corten_api::well_known::SELECTED_NODE_ANNOTATION;
-use corten_client::{Api, Informer, Key, Next, Writes, error_message, reference};
+use corten_client::{Api, EventCode, Informer, Key, Next, Writes, error_message, reference};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::json;
@@ -111,9 +111,9 @@ fn claim_key(volume: &PersistentVolume) -> Option<Key> {
     Some(Key::new(claim.namespace.clone()?, claim.name.clone()?))
 }
 
-fn warn(cx: &Context, claim: &PersistentVolumeClaim, reason: &str) {
+fn warn(cx: &Context, claim: &PersistentVolumeClaim, reason: &str, code: Option<EventCode>) {
     let message = format!("failed to provision volume with StorageClass {:?}: {reason}", class_of_claim(claim));
-    cx.recorder.warning(&cx.config.clock, reference(claim), "ProvisioningFailed", message);
+    cx.recorder.coded_warning(&cx.config.clock, reference(claim), "ProvisioningFailed", message, code);
 }
 
 impl Caches {
@@ -148,7 +148,7 @@ impl Caches {
                 source = match source::find(cx, self, claim).await? {
                     Ok(source) => source,
                     Err(why) => {
-                        warn(cx, claim, &why);
+                        warn(cx, claim, &why, Some(EventCode::DataSourceUnavailable));
                         return Ok(Next::RequeueAfter(SOURCE_INTERVAL));
                     }
                 };
@@ -157,7 +157,7 @@ impl Caches {
                 }
                 if selected.is_empty() {
                     if !waits_for_consumer(class) {
-                        warn(cx, claim, "the class needs volumeBindingMode: WaitForFirstConsumer");
+                        warn(cx, claim, "the class needs volumeBindingMode: WaitForFirstConsumer", None);
                     }
                     return Ok(Next::Wait);
                 }
@@ -171,21 +171,21 @@ impl Caches {
         let volume = match provision(claim, class.as_deref(), node.as_deref().ok_or(selected), source) {
             Ok(volume) => PersistentVolume::from_value(volume)?,
             Err(reason) => {
-                warn(cx, claim, &reason);
+                warn(cx, claim, &reason, None);
                 return Ok(Next::Wait);
             }
         };
         if replication::is_replicated(&volume) {
             let key = format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name_any());
             let pods = cx.informers.get::<Pod>().indexed(&PODS_BY_CLAIM, &key);
-            if let Err(reason) = plan::check_replication(&volume, &self.nodes.list(), &pods) {
-                warn(cx, claim, &reason);
+            if let Err((reason, code)) = plan::check_replication(&volume, &self.nodes.list(), &pods) {
+                warn(cx, claim, &reason, code);
                 return Ok(Next::RequeueAfter(REPLICATION_INTERVAL));
             }
         }
         let api: Api<PersistentVolume> = Api::all(cx.client.clone());
         let created = ignore_already_exists(api.create(&PostParams::default(), &volume).await);
-        if let Some(created) = created.inspect_err(|error| warn(cx, claim, &error_message(error)))? {
+        if let Some(created) = created.inspect_err(|error| warn(cx, claim, &error_message(error), None))? {
             writes.record(&self.volumes, &created);
             let (reason, message) = match corten_api::local_volume::is_image(&created) {
                 true => {
@@ -224,7 +224,8 @@ impl Caches {
             VolumeAction::Retry { why, delay } => {
                 let claim = claim_key(volume).and_then(|key| self.claims.by_key(&key));
                 let claim = claim.filter(|claim| volume_of(claim).is_empty());
-                claim.iter().for_each(|claim| warn(cx, claim, &format!("on node {node}, {why}")));
+                let reason = format!("on node {node}, {why}");
+                claim.iter().for_each(|claim| warn(cx, claim, &reason, Some(EventCode::VolumeFailedOnNode)));
                 if !delay.is_zero() {
                     return Ok(Next::RequeueAfter(delay));
                 }

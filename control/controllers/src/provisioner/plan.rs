@@ -10,6 +10,7 @@ use corten_api::replication::{self, MIN_SERVERS};
 use corten_api::volume_class::csi_source;
 use corten_api::well_known::{self, HOSTNAME_LABEL};
 use corten_base::Timestamp;
+use corten_client::EventCode;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
@@ -119,26 +120,29 @@ fn image(name: &str, class: &StorageClass, node: &Node, source: Option<&str>) ->
     Ok(csi)
 }
 
-/// Checks that a new replicated volume would survive the loss of its node. `pods` use its claim.
+/// Checks that a new replicated volume would survive the loss of its node. `pods` use its claim. Fails with the
+/// message and the code of an event.
 pub(super) fn check_replication(
     volume: &PersistentVolume,
     nodes: &[Arc<Node>],
     pods: &[Arc<Pod>],
-) -> Result<(), String> {
+) -> Result<(), (String, Option<EventCode>)> {
     let servers = nodes.iter().filter(|node| node.labels().contains_key(well_known::SERVER_LABEL)).count();
     if servers < MIN_SERVERS {
-        return Err(format!(
+        let reason = format!(
             "a replicated volume needs {MIN_SERVERS} servers, and the cluster has {servers}: add servers with `corten join \
              --server`, or use the class {}",
             local_volume::CLASS
-        ));
+        );
+        return Err((reason, None));
     }
     let own = volume.labels().get(NODE_LABEL).map_or("", String::as_str);
     for node in nodes.iter().filter(|node| node.name_any() == own) {
-        replication::check_support(node).map_err(|why| format!("on node {own}, {why}"))?;
+        replication::check_support(node)
+            .map_err(|why| (format!("on node {own}, {why}"), Some(EventCode::VolumeFailedOnNode)))?;
     }
     let image_bytes = local_volume::size_of_image(volume, local_volume::capacity(volume));
-    choose(nodes, &Wanted { taken: &[own], image_bytes, pods, preferred: &[] }).map(drop)
+    choose(nodes, &Wanted { taken: &[own], image_bytes, pods, preferred: &[] }).map(drop).map_err(|why| (why, None))
 }
 
 /// Action to take on a provisioned volume.

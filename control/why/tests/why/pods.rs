@@ -202,6 +202,30 @@ async fn a_lost_volume_is_reported_for_new_and_restarted_pods() {
 }
 
 #[tokio::test]
+async fn the_code_of_an_event_counts_and_not_its_wording() {
+    let code = corten_client::EventCode::VolumeDataMissing { path: "/v/pvc-1".into() };
+    let mut event = crate::object(&event("p", "FailedMount", "other words", 5));
+    event["metadata"]["annotations"] = json!(code.annotations());
+    let pod = crate::object("Pod p spec: {nodeName: a}, status: {phase: Pending}");
+    let report = examine_values(vec![pod, crate::object(NODE), event]).await;
+    assert!(report.items[0].findings[0].next_step.contains("`mkdir -p -m 777 /v/pvc-1`"), "{report:#?}");
+}
+
+#[tokio::test]
+async fn a_path_in_a_hint_does_not_select_the_advice() {
+    for (hint, expected) in [
+        ("a file of that name is at /opt/interpreter/run", "Set command to the full path"),
+        ("the script''s interpreter \"/bin/zsh\" is not in the image", "Install the interpreter"),
+        ("the volume at /app hides the image''s files there, and lacks the program", "mount the volume elsewhere"),
+    ] {
+        let message = format!("exec \"run\": no such file or directory; hint: {hint}");
+        let report =
+            examine(&[pod("", &format!("state: {{waiting: {{reason: StartError, message: '{message}'}}}}"))]).await;
+        assert!(report.items[0].findings[0].next_step.contains(expected), "{report:#?}");
+    }
+}
+
+#[tokio::test]
 async fn a_crash_after_the_start_is_a_warning_for_a_named_pod() {
     let pod = pod(
         "",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_api::api::core::v1::{ObjectReference, PersistentVolumeClaim, PodSpec, Volume, VolumeMount};
-use corten_client::{Api, Key, reference};
+use corten_client::{Api, EventCode, Key, reference};
 use futures::future::join_all;
 use kube::ResourceExt;
 use tokio::time::{Instant, timeout};
@@ -61,7 +61,8 @@ impl<'a> ClaimMonitor<'a> {
         for (volume, used) in self.measure_local(available, is_forced).await {
             let claim = key(&volume.claim);
             if let Some(message) = over_claim(used.bytes, volume.capacity, self.warnings.remove(&claim).is_some()) {
-                self.warn(volume.claim, "VolumeOverClaim", &message);
+                let code = EventCode::VolumeOverClaim { used_bytes: used.bytes };
+                self.warn(volume.claim, "VolumeOverClaim", &message, Some(code));
             }
             local.push((claim, used));
         }
@@ -117,7 +118,7 @@ impl<'a> ClaimMonitor<'a> {
             let images = images.clone();
             let check = corten_base::blocking(move || images.in_use(&name).is_some_and(|it| it.is_read_only()));
             if matches!(check.await, Ok(true)) {
-                self.warn(volume.claim, READ_ONLY, "the volume has become read-only after an error");
+                self.warn(volume.claim, READ_ONLY, "the volume has become read-only after an error", None);
             } else if self.warnings.get(&claim).is_some_and(|(warning, _)| warning.reason == READ_ONLY) {
                 self.warnings.remove(&claim);
             }
@@ -147,13 +148,14 @@ impl<'a> ClaimMonitor<'a> {
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.monitor.config.client.clone(), &claim.namespace);
         let current = timeout(API_TIMEOUT, api.get(&claim.name)).await.ok().and_then(Result::ok);
         if let Some(object) = current.as_ref().map(reference).or(known) {
-            self.warn(object, "VolumeAlmostFull", &message);
+            self.warn(object, "VolumeAlmostFull", &message, None);
         }
     }
 
-    fn warn(&mut self, object: ObjectReference, reason: &str, message: &str) {
+    fn warn(&mut self, object: ObjectReference, reason: &str, message: &str, code: Option<EventCode>) {
         let message = format!("on node {}, {message}", self.monitor.config.node_name);
-        self.warnings.insert(key(&object), (Warning { object, reason: reason.to_owned(), message }, Instant::now()));
+        let warning = Warning { object, reason: reason.to_owned(), message, code };
+        self.warnings.insert(key(&warning.object), (warning, Instant::now()));
     }
 }
 
@@ -181,7 +183,6 @@ fn interval(used: DiskUsage, capacity: u64, moved: u64, files: u64) -> Duration 
 
 fn over_claim(used: u64, capacity: u64, was_reported: bool) -> Option<String> {
     let limit = if was_reported { capacity } else { capacity + capacity / 10 };
-    // `corten why` reads the quantity after "holds".
     (used > limit).then(|| format!("the volume holds {}, but its claim is for {}", size(used), size(capacity)))
 }
 

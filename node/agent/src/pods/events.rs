@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{ObjectReference, Pod};
 use corten_base::Clock;
-use corten_client::{Recorder, reference};
+use corten_client::{EventCode, Recorder, reference};
 
 use crate::api_pod::{ContainerKind, container_named};
 
@@ -29,6 +29,12 @@ impl Events {
     pub(crate) fn warning(&self, container: Option<&str>, reason: &str, message: impl Into<String>) {
         tracing::debug!(container, reason, "recorded warning event");
         self.recorder.warning(&self.clock, self.object(container), reason, message);
+    }
+
+    /// Records a warning about the whole pod, which may have a code.
+    pub(crate) fn coded_warning(&self, reason: &str, message: String, code: Option<EventCode>) {
+        tracing::debug!(reason, "recorded warning event");
+        self.recorder.coded_warning(&self.clock, self.object(None), reason, message, code);
     }
 
     fn object(&self, container: Option<&str>) -> ObjectReference {

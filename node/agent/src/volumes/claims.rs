@@ -51,7 +51,7 @@ impl Volumes {
             corten_base::try_blocking(move || exclusive::acquire(&dir, &uid, &name)).await?;
         }
         if corten_api::local_volume::is_image(&found) {
-            return self.plan_image(&found, read_only).await.map_err(set_up);
+            return self.plan_image(&found, read_only).await;
         }
         self.ensure_provisioned_dir(&found).await?;
         self.plan_persistent_volume(pod, &found, read_only).map_err(set_up)

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use corten_client::EventCode;
+
 /// Failure to set up or tear down a pod's volumes. The event reason is `FailedMount`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
@@ -11,6 +13,16 @@ pub(crate) enum VolumeError {
     SetUp {
         /// Volume name.
         volume: String,
+        /// Cause.
+        message: String,
+    },
+    /// Setup failed because the volume's directory or image is gone.
+    #[error("MountVolume.SetUp failed for volume {volume:?} : {message}")]
+    DataMissing {
+        /// Volume name.
+        volume: String,
+        /// Where the data should be.
+        path: PathBuf,
         /// Cause.
         message: String,
     },
@@ -56,6 +68,12 @@ impl From<tokio::task::JoinError> for VolumeError {
 impl VolumeError {
     /// Event reason for these errors.
     pub(crate) const REASON: &'static str = "FailedMount";
+
+    /// Returns the code of the event.
+    pub(crate) fn code(&self) -> Option<EventCode> {
+        let Self::DataMissing { path, .. } = self else { return None };
+        Some(EventCode::VolumeDataMissing { path: path.clone() })
+    }
 
     pub(super) fn io(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();

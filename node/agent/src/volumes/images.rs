@@ -91,6 +91,7 @@ pub(super) fn warnings(volume: &PersistentVolume, node: &str) -> Vec<Warning> {
         object: claim.clone(),
         reason: reason.to_owned(),
         message: format!("on node {node}, {why}"),
+        code: Some(corten_client::EventCode::VolumeFailedOnNode),
     })
     .collect()
 }

@@ -49,7 +49,6 @@ enum State {
 /// Why a volume's directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 enum DirectoryError {
-    // `corten why` recognizes the start of this message.
     #[error(
         "the volume's data is missing: path {0:?} does not exist; restore it with `corten backup restore`, or start with an empty \
          volume by running `mkdir -p -m 777 {0:?}` on the node"
@@ -133,23 +132,33 @@ pub(super) fn expose(path: &Path, target: &Path) {
 
 impl Volumes {
     /// Mounts the image of a volume, unless it is mounted.
-    pub(super) async fn plan_image(&self, volume: &PersistentVolume, read_only: bool) -> Result<VolumePlan, String> {
-        check_available(volume)?;
-        let images = self.images.clone().ok_or("this node does not support images")?;
+    pub(super) async fn plan_image(
+        &self,
+        volume: &PersistentVolume,
+        read_only: bool,
+    ) -> Result<VolumePlan, VolumeError> {
         let name = volume.name_any();
+        let set_up = |message: String| VolumeError::SetUp { volume: name.clone(), message };
+        check_available(volume).map_err(set_up)?;
+        let images = self.images.clone().ok_or_else(|| set_up("this node does not support images".to_owned()))?;
         if local_volume::is_pending(volume) {
-            return Err("its image is being created".to_owned());
+            return Err(set_up("its image is being created".to_owned()));
         }
         if volume.spec.iter().flat_map(|spec| &spec.csi).any(|csi| csi.volume_handle != name) {
-            return Err("its volumeHandle must be its name".to_owned());
+            return Err(set_up("its volumeHandle must be its name".to_owned()));
         }
         // Backup tools look for the data of a CSI volume in this directory.
         let exposed = format!("{name}/mount");
         self.generations.record(volume).await;
         let volume = volume.clone();
         let opened = corten_base::blocking(move || images::open(&images, &volume)).await;
-        let opened = opened.map_err(|error| error.to_string())?;
-        let path = opened.map_err(|error| chain(&error))?.data();
+        let opened = opened.map_err(|error| set_up(error.to_string()))?.map_err(|error| match (chain(&error), error) {
+            (message, corten_volume::Error::Missing(path)) => {
+                VolumeError::DataMissing { volume: name.clone(), path, message }
+            }
+            (message, _) => set_up(message),
+        });
+        let path = opened?.data();
         Ok(VolumePlan::Local { name: exposed, path, is_provisioned: false, read_only })
     }
 
@@ -167,7 +176,10 @@ impl Volumes {
         let previous = recorded_path(volume).filter(|recorded| *recorded != path).map(Path::to_owned);
         let name = volume.name_any();
         try_blocking(move || {
-            ensure(path, previous, state).map_err(|error| VolumeError::SetUp { volume: name, message: chain(&error) })
+            ensure(path, previous, state).map_err(|error| match (chain(&error), error) {
+                (message, DirectoryError::Lost(path)) => VolumeError::DataMissing { volume: name, path, message },
+                (message, _) => VolumeError::SetUp { volume: name, message },
+            })
         })
         .await?;
         self.generations.record(volume).await;

@@ -56,13 +56,13 @@ impl Worker {
                     self.reconcile_logs().await;
                 }
             }
-            Err((reason, message)) => {
+            Err((reason, message, code)) => {
                 let max = if reason == VolumeError::REASON { MAX_VOLUME_DELAY } else { MAX_SANDBOX_DELAY };
                 let delay = self.sandbox_delay.map_or(INITIAL_SANDBOX_DELAY, |delay| delay * 2).min(max);
                 self.sandbox_delay = Some(delay);
                 self.observed.sandbox = Sandbox::Failed { until: self.now() + delay };
                 self.observed.sandbox_error = Some((reason, message.clone()));
-                self.events.warning(None, reason, message);
+                self.events.coded_warning(reason, message, code);
             }
         }
     }
@@ -73,18 +73,13 @@ impl Worker {
         self.sources = Some((used, changes));
     }
 
-    async fn try_sandbox(&mut self) -> Result<(), (&'static str, String)> {
-        const REASON: &str = "FailedCreatePodSandBox";
-        let failed = |what: &str| {
-            let what = what.to_owned();
-            move |error: PortError| (REASON, format!("Failed to create pod sandbox: {what}: {}", error.message))
-        };
-        let handler = self.handler().await.map_err(|why| (REASON, format!("Failed to create pod sandbox: {why}")))?;
+    /// Fails with the reason, the message and the code of an event.
+    async fn try_sandbox(&mut self) -> Result<(), (&'static str, String, Option<corten_client::EventCode>)> {
+        let refused = |why: String| ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {why}"), None);
+        let failed = |what: &'static str| move |error: PortError| refused(format!("{what}: {}", error.message));
+        let handler = self.handler().await.map_err(refused)?;
         let options = PodOptions::of(&self.pod);
-        let owner = self
-            .network_owner(&options)
-            .await
-            .map_err(|why| (REASON, format!("Failed to create pod sandbox: {why}")))?;
+        let owner = self.network_owner(&options).await.map_err(refused)?;
         let config = &self.shared.config;
         let mut spec = pod_spec(&self.pod, &self.shared.node).map_err(failed("invalid pod spec"))?;
         spec.handler = handler;
@@ -124,7 +119,7 @@ impl Worker {
         tracing::debug!(ips = ?self.observed.ips, "network is ready");
         let volumes =
             self.shared.volumes.mount(&self.pod, owner.as_ref().map_or(&self.observed.ips, |owner| &owner.ips)).await;
-        let volumes = Arc::new(volumes.map_err(|error| (VolumeError::REASON, error.to_string()))?);
+        let volumes = Arc::new(volumes.map_err(|error| (VolumeError::REASON, error.to_string(), error.code()))?);
         self.shared.lookup.register_volumes(&self.uid, &volumes);
         self.volumes = Some(volumes);
         tracing::debug!("mounted volumes");

@@ -386,6 +386,7 @@ impl<'a> Worker<'a> {
                 object: volume.spec.as_ref()?.claim_ref.clone()?,
                 reason,
                 message: format!("on node {node}, {why}"),
+                code: None,
             })
         });
         self.manager.set_problem(&self.name, problem);
