@@ -2,7 +2,6 @@
 
 use anyhow::{Context, ensure};
 use corten_api::replication::{ANNOTATION, Replication};
-use serde_json::json;
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
 use crate::json::{self, claim_of, has_condition, name};
@@ -36,7 +35,7 @@ pub fn accept_copy(
     record.accept(index);
     let current = cluster.get(&format!("{VOLUMES}/{}", name(volume)))?.context("the volume is gone")?;
     ensure!(json::replication(&current) == Some(seen), "the volume's state has changed: look at it again");
-    let set = |volume: &mut serde_json::Value| volume["metadata"]["annotations"][ANNOTATION] = json!(record.next());
+    let set = |volume: &mut serde_json::Value| json::set_annotation(volume, ANNOTATION, record.next());
     let written = json::replication(&cluster.update(&current, set)?);
     ensure!(
         written.is_some_and(|record| record.holder == Some(index)),
@@ -68,6 +67,8 @@ fn check(record: &Replication, node: &str, is_up: impl Fn(&str) -> bool, is_forc
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

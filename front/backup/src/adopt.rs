@@ -8,11 +8,11 @@ use corten_api::well_known::LOCAL_PATH_STATE_ANNOTATION;
 use corten_base::Timestamp;
 use corten_transfer::Place;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::convert::Class;
-use crate::json::{self, claim_of, name, text};
+use crate::json::{self, claim_of, name};
 use crate::workloads;
 
 /// Gives a volume the newest data that `node` has of its claim. `confirm` gets what that means, and fails to prevent it.
@@ -52,18 +52,18 @@ pub(crate) fn adopt_data(
         let revision = json::replication(volume).unwrap_or_default().revision;
         class.convert_volume(volume, node);
         volume["spec"]["capacity"] = found["spec"]["capacity"].clone();
-        volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+        json::set_annotation(volume, LOCAL_PATH_STATE_ANNOTATION, "created");
         json::start_generation(volume);
         if let Some(copies) = &copies {
             // Both nodes compare their copies.
             let mut record = Replication { revision, ..copies.clone() };
             record.doubt();
-            volume["metadata"]["annotations"][replication::ANNOTATION] = json!(record.next());
+            json::set_annotation(volume, replication::ANNOTATION, record.next());
         }
     })?;
     class.convert_claim_of(cluster, volume)?;
     let mut pods = workloads::active_pods(cluster)?;
-    pods.retain(|pod| !text(&pod["spec"]["nodeName"]).is_empty() && json::uses(pod, volume));
+    pods.retain(|pod| !json::node_of(pod).is_empty() && json::uses(pod, volume));
     workloads::restart(cluster, &pods)?;
     say!("{claim} now has its data on {on}.");
     Ok(())
@@ -84,6 +84,8 @@ fn describe_newer(claim: &str, since: Timestamp, nodes: &[Node]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -22,7 +22,8 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::OnceCell;
 
-use crate::json::{items, name, namespace, text};
+use crate::json::{name, namespace};
+use crate::views::{Discovery, Failure, List, Object};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -86,12 +87,13 @@ impl Cluster {
     /// The items get their `apiVersion` and `kind`.
     pub(crate) fn list(&self, path: &str) -> anyhow::Result<Vec<Value>> {
         let list = self.send(Method::GET, path, None)?;
-        let mut objects = items(&list["items"]).to_vec();
-        for object in &mut objects {
-            object["apiVersion"] = list["apiVersion"].clone();
-            object["kind"] = text(&list["kind"]).trim_end_matches("List").into();
-        }
-        Ok(objects)
+        let complete = |item: Object<'_>| {
+            let mut object = item.0.clone();
+            Object::set_api_version(&mut object, Object(&list).api_version());
+            Object::set_kind(&mut object, Object(&list).kind().trim_end_matches("List"));
+            object
+        };
+        Ok(List(&list).items().into_iter().map(complete).collect())
     }
 
     /// Returns the current version of an object.
@@ -123,7 +125,7 @@ impl Cluster {
     /// Deletes this very object, with its grace period or with none.
     pub(crate) fn delete(&self, object: &Value, at_once: bool) -> anyhow::Result<()> {
         let options = serde_json::json!({
-            "preconditions": {"uid": object["metadata"]["uid"]}, "gracePeriodSeconds": at_once.then_some(0),
+            "preconditions": {"uid": Object(object).uid()}, "gracePeriodSeconds": at_once.then_some(0),
         });
         match self.send(Method::DELETE, &self.path(object)?, Some(&options)) {
             Err(error) if !has_code(&error, 404) && !has_code(&error, 409) => Err(error),
@@ -176,9 +178,9 @@ impl Cluster {
                 }
                 let body = response.into_body().collect_bytes().await?;
                 let status: Value = serde_json::from_slice(&body).unwrap_or_default();
-                match status["message"].as_str() {
+                match Failure(&status).message() {
                     Some(message) => bail!("{message}"),
-                    None if body.starts_with(b"404") => bail!("it runs an earlier release: upgrade it"),
+                    None if code == StatusCode::NOT_FOUND => bail!("it runs an earlier release: upgrade it"),
                     // The node cannot authorize the request while it reconnects to a server.
                     None if code == StatusCode::INTERNAL_SERVER_ERROR && start.elapsed() < RECONNECT_TIMEOUT => {
                         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -260,16 +262,15 @@ impl Cluster {
     }
 
     fn collection(&self, object: &Value) -> anyhow::Result<String> {
-        let version = text(&object["apiVersion"]);
+        let version = Object(object).api_version();
         let prefix = format!("/{}/{version}", if version.contains('/') { "apis" } else { "api" });
         let mut discovery = self.discovery.lock();
         if !discovery.contains_key(version) {
             discovery.insert(version.to_owned(), self.get(&prefix)?.unwrap_or_default());
         }
-        let mut resources = items(&discovery[version]["resources"]).iter();
-        let resource = resources.find(|found| found["kind"] == object["kind"] && !text(&found["name"]).contains('/'));
-        let plural =
-            text(&resource.with_context(|| format!("the cluster does not serve this kind in {version}"))?["name"]);
+        let mut resources = Discovery(&discovery[version]).resources().into_iter();
+        let resource = resources.find(|found| found.kind() == Object(object).kind() && !found.name().contains('/'));
+        let plural = resource.with_context(|| format!("the cluster does not serve this kind in {version}"))?.name();
         Ok(match namespace(object) {
             "" => format!("{prefix}/{plural}"),
             namespace => format!("{prefix}/namespaces/{namespace}/{plural}"),

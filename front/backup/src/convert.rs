@@ -4,12 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use corten_api::local_volume::{self, CONVERTED_ANNOTATION, DRIVER, SUPPORT_ANNOTATION, Support};
-use corten_api::replication::{self, REPLICAS_PARAMETER, SUPPORTED};
+use corten_api::replication::{self, SUPPORTED};
 use corten_api::well_known::{LOCAL_PATH, LOCAL_PATH_STATE_ANNOTATION, PROVISIONED_BY_ANNOTATION};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::json::{self, annotation, name, text};
+use crate::views::{Claim, Csi, StorageClass, Volume};
 use crate::workloads;
 
 /// The class that volumes are converted to.
@@ -24,22 +25,23 @@ impl Class {
         let classes = cluster.list("/apis/storage.k8s.io/v1/storageclasses")?;
         let class = classes.iter().find(|class| name(class) == wanted);
         let class = class.with_context(|| format!("there is no class {wanted:?}: see `kubectl get storageclass`"))?;
-        let provisioner = text(&class["provisioner"]);
+        let provisioner = StorageClass(class).provisioner();
         ensure!([DRIVER, LOCAL_PATH].contains(&provisioner), "the class {wanted} has no built-in provisioner");
-        let parameters = serde_json::from_value(class["parameters"].clone()).unwrap_or_default();
+        let parameters = StorageClass(class).parameters().into_iter().flatten();
+        let parameters = parameters.map(|(key, value)| (key.clone(), text(value).to_owned())).collect();
         let csi = (provisioner == DRIVER).then(|| corten_api::volume_class::csi_source("", &parameters));
         Ok(Self { name: wanted.to_owned(), csi: csi.transpose().map_err(anyhow::Error::msg)? })
     }
 
     /// Returns the class that a volume has.
     pub(crate) fn of(volume: &Value) -> Self {
-        let csi = Some(volume["spec"]["csi"].clone()).filter(Value::is_object);
-        Self { name: text(&volume["spec"]["storageClassName"]).to_owned(), csi }
+        let csi = Volume(volume).csi().map(|csi| csi.0.clone());
+        Self { name: Volume(volume).class().unwrap_or_default().to_owned(), csi }
     }
 
     /// Changes a volume whose data is on `node`.
     pub(crate) fn convert_volume(&self, volume: &mut Value, node: &Value) {
-        if volume["spec"]["storageClassName"] == self.name {
+        if Volume(volume).class() == Some(&self.name) {
             return;
         }
         let own_name = name(volume).to_owned();
@@ -56,22 +58,21 @@ impl Class {
                 LOCAL_PATH
             }
         };
-        volume["metadata"]["annotations"][PROVISIONED_BY_ANNOTATION] = json!(provisioner);
-        volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+        json::set_annotation(volume, PROVISIONED_BY_ANNOTATION, provisioner);
+        json::set_annotation(volume, LOCAL_PATH_STATE_ANNOTATION, "created");
         self.convert_claim(volume);
     }
 
     /// Changes the claim of a volume, which the API server allows once that has changed.
     pub(crate) fn convert_claim_of(&self, cluster: &Cluster, volume: &Value) -> anyhow::Result<()> {
-        let claim =
-            workloads::claim_of(cluster, volume)?.filter(|claim| claim["spec"]["storageClassName"] != self.name);
+        let claim = workloads::claim_of(cluster, volume)?.filter(|claim| Claim(claim).class() != Some(&self.name));
         let converted = claim.map(|claim| cluster.update(&claim, |claim| self.convert_claim(claim))).transpose();
         converted.map(drop).context("a claim still names its previous class: run this command again")
     }
 
     fn convert_claim(&self, claim: &mut Value) {
-        claim["spec"]["storageClassName"] = json!(self.name);
-        claim["metadata"]["annotations"][CONVERTED_ANNOTATION] = json!(self.name);
+        Claim::set_class(claim, Some(&self.name));
+        json::set_annotation(claim, CONVERTED_ANNOTATION, &*self.name);
     }
 }
 
@@ -87,7 +88,7 @@ pub(crate) fn check_support(node: &Value) -> anyhow::Result<()> {
 
 /// Fails if a volume is replicated, and the node cannot have its first copy.
 pub(crate) fn check_replication(volume: &Value, node: &Value) -> anyhow::Result<()> {
-    let replicas = volume["spec"]["csi"]["volumeAttributes"][REPLICAS_PARAMETER].as_str();
+    let replicas = Volume(volume).csi().and_then(Csi::replicas);
     let support = annotation(node, replication::SUPPORT_ANNOTATION);
     ensure!(
         replication::is_requested(replicas) != Ok(true) || support == SUPPORTED,

@@ -15,6 +15,7 @@ mod manifest;
 mod progress;
 mod retention;
 mod space;
+mod views;
 
 mod objects;
 mod repository;

@@ -11,7 +11,7 @@ use corten_transfer::Place;
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::manifest::{Manifest, State};
+use crate::manifest::{Manifest, Part, State};
 use crate::objects::{Objects, VOLUMES};
 use crate::progress::Progress;
 use crate::repository::{Locked, Reader, Repository, Stored};
@@ -48,9 +48,17 @@ pub fn list(repository: &Repository, id: Option<&str>, cluster_id: Option<&str>,
 
 fn describe(backup: &Stored, manifest: &Manifest, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
-        let mut document = json!(backup.summary);
-        (document["parts"], document["omitted"]) = (json!(manifest.parts), json!(manifest.omitted));
-        document["errors"] = json!(manifest.errors);
+        #[derive(serde::Serialize)]
+        struct Description<'a> {
+            #[serde(flatten)]
+            summary: &'a Summary,
+            parts: &'a [Part],
+            omitted: &'a [String],
+            errors: &'a [String],
+        }
+
+        let Manifest { parts, omitted, errors, .. } = manifest;
+        let document = Description { summary: &backup.summary, parts, omitted, errors };
         say!("{}", serde_json::to_string_pretty(&document)?);
         return Ok(());
     }

@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use corten_api::well_known::{HOSTNAME_LABEL, MOVING_FROM_ANNOTATION};
+use corten_api::well_known::MOVING_FROM_ANNOTATION;
 use corten_cli::{format_size, printable};
 use corten_transfer::{CHUNK_BYTES, Client, Item, Listed, Pass, Place, Usage};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
 use crate::convert::{self, Class};
-use crate::json::{self, annotation, claim_of, has_condition, label, name, namespace, text, uses};
+use crate::json::{self, annotation, claim_of, has_condition, label, name, namespace, uses};
 use crate::progress::Progress;
+use crate::views::{Pod, Volume};
 use crate::volumes::report;
 use crate::{space, workloads};
 
@@ -110,7 +111,7 @@ pub fn move_volumes(
 fn choose<'a>(all: &'a [Value], claims: &[String], from: Option<&str>) -> anyhow::Result<Vec<&'a Value>> {
     let find = |claim: &String| {
         let found =
-            all.iter().find(|volume| volume["status"]["phase"] == "Bound" && claim_of(volume).as_ref() == Some(claim));
+            all.iter().find(|volume| json::phase(volume) == "Bound" && claim_of(volume).as_ref() == Some(claim));
         found.with_context(|| {
             format!("{claim:?} is not a claim with a local volume: pass NAMESPACE/NAME from `corten volume ls`")
         })
@@ -119,8 +120,8 @@ fn choose<'a>(all: &'a [Value], claims: &[String], from: Option<&str>) -> anyhow
     // An image without a claim exists only for its snapshots, which do not move.
     let is_discarded = |volume: &Value| {
         json::image_bytes(volume).is_some()
-            && volume["status"]["phase"] != "Bound"
-            && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+            && json::phase(volume) != "Bound"
+            && Volume(volume).reclaim_policy() == "Delete"
     };
     chosen
         .extend(all.iter().filter(|volume| from.is_some() && json::data_node(volume) == from && !is_discarded(volume)));
@@ -130,7 +131,7 @@ fn choose<'a>(all: &'a [Value], claims: &[String], from: Option<&str>) -> anyhow
 /// Fails if a pod could not run on the target.
 fn check_pod(pod: &Value, all: &[Value], moved: &[&Value], target: &Value) -> anyhow::Result<()> {
     let what = format!("the pod {}/{}", namespace(pod), name(pod));
-    let pinned = text(&pod["spec"]["nodeSelector"][HOSTNAME_LABEL]);
+    let pinned = Pod(pod).pinned_hostname();
     ensure!(
         pinned.is_empty() || pinned == json::hostname(target),
         "{what} is tied to {pinned}, by its nodeSelector or a bind mount: change that first"
@@ -176,7 +177,7 @@ impl Mover<'_> {
 
     fn needs_copy(&self, volume: &Value) -> bool {
         json::data_node(volume) != Some(name(self.target))
-            || self.class.as_ref().is_some_and(|class| volume["spec"]["storageClassName"] != class.name)
+            || self.class.as_ref().is_some_and(|class| Volume(volume).class() != Some(&class.name))
     }
 
     fn convert(&self, volume: &mut Value) {
@@ -239,7 +240,7 @@ impl Mover<'_> {
     fn copy(&self, copies: &[Copy], destination: &Client) -> anyhow::Result<()> {
         for volume in &self.volumes {
             let hold = |new: &mut Value| {
-                new["metadata"]["annotations"][MOVING_FROM_ANNOTATION] = json!(json::data_node(volume));
+                json::set_annotation(new, MOVING_FROM_ANNOTATION, json::data_node(volume));
             };
             workloads::assign(self.cluster, name(volume), self.target, hold)?;
         }
@@ -273,9 +274,9 @@ impl Mover<'_> {
         let volumes = self.cluster.list(VOLUMES)?;
         let is_misplaced = |pod: &Value| {
             let is_elsewhere =
-                |volume: &Value| pod["spec"]["nodeName"] != label(volume, corten_api::well_known::VOLUME_NODE_LABEL);
+                |volume: &Value| json::node_of(pod) != label(volume, corten_api::well_known::VOLUME_NODE_LABEL);
             let mut local = volumes.iter().filter(|volume| json::data_node(volume).is_some());
-            pod["spec"]["nodeName"].is_string()
+            Pod(pod).node().is_some()
                 && (local.any(|volume| uses(pod, volume) && is_elsewhere(volume))
                     || in_place.iter().any(|it| uses(pod, it)))
         };

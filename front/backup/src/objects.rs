@@ -11,7 +11,7 @@ use corten_api::well_known::SERVER_LABEL;
 use corten_store::Backup;
 use serde_json::Value;
 
-use crate::json::namespace;
+use crate::json::{kind, namespace};
 
 pub(crate) const NODES: &str = "minions";
 pub(crate) const PODS: &str = "pods";
@@ -85,7 +85,7 @@ impl Objects {
         let candidates =
             self.0.iter().filter(|(key, _)| key.rsplit(|byte| *byte == b'/').nth(1) == Some(name.as_bytes()));
         let objects = candidates.filter_map(|(key, value)| Some((key, serde_json::from_slice::<Value>(value).ok()?)));
-        objects.filter(move |(_, object)| namespace(object) == name && object["kind"].is_string())
+        objects.filter(move |(_, object)| namespace(object) == name && !kind(object).is_empty())
     }
 
     /// Creates them from objects whose `kind` is the name of their resource.
@@ -93,9 +93,9 @@ impl Objects {
     pub(crate) fn from_json(objects: Value) -> Self {
         let entry = |object: &Value| {
             let name = format!("{}/{}", namespace(object), crate::json::name(object));
-            let key = format!("/registry/{}/{}", crate::json::text(&object["kind"]), name.trim_start_matches('/'));
+            let key = format!("/registry/{}/{}", kind(object), name.trim_start_matches('/'));
             (key.into(), object.to_string().into())
         };
-        Self(crate::json::items(&objects).iter().map(entry).collect())
+        Self(corten_api::json::items(&objects).iter().map(entry).collect())
     }
 }

@@ -13,7 +13,8 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
-use crate::json::{self, annotation, claim_of, label, name, text};
+use crate::json::{self, annotation, claim_of, label, name};
+use crate::views::Volume;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -70,7 +71,7 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
             Some(None) if annotation(&volume, LOCAL_PATH_STATE_ANNOTATION) != "pending" => "Lost",
             Some(Some(_)) if report.as_ref().is_some_and(|report| report.capacity == 0) => "Unavailable",
             _ => match replication {
-                None | Some(State::Replicated) => text(&volume["status"]["phase"]),
+                None | Some(State::Replicated) => json::phase(&volume),
                 Some(state) => state.name(),
             },
         };
@@ -80,8 +81,8 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
             volume: name(&volume).to_owned(),
             state: state.to_owned(),
             used_bytes: found.flatten(),
-            capacity: volume["spec"]["capacity"]["storage"].as_str().map(str::to_owned),
-            class: volume["spec"]["storageClassName"].as_str().map(str::to_owned),
+            capacity: Volume(&volume).capacity().map(str::to_owned),
+            class: Volume(&volume).class().map(str::to_owned),
             snapshots: report.map(|report| report.snapshot_count()),
             replicas: copies.iter().flat_map(Replication::copies).map(|copy| copy.node.clone()).collect(),
             backup: record.off_machine.get(name(&volume)).copied(),

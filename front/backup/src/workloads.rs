@@ -7,7 +7,8 @@ use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
-use crate::json::{self, controller, has_condition, is_finished, name, namespace, text};
+use crate::json::{self, controller, has_condition, is_finished, name, namespace};
+use crate::views::{Claim, Object, Pod, Volume};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time beyond its grace period in which a pod must be gone.
@@ -23,7 +24,7 @@ pub(crate) fn restart(cluster: &Cluster, pods: &[Value]) -> anyhow::Result<()> {
     let start = Instant::now();
     for pod in pods {
         // A node that is down never confirms.
-        let node = cluster.get(&format!("{NODES}/{}", text(&pod["spec"]["nodeName"])))?;
+        let node = cluster.get(&format!("{NODES}/{}", json::node_of(pod)))?;
         cluster.delete(pod, !node.is_some_and(|node| has_condition(&node, "Ready")))?;
     }
     let mut results = Vec::new();
@@ -35,8 +36,8 @@ pub(crate) fn restart(cluster: &Cluster, pods: &[Value]) -> anyhow::Result<()> {
 }
 
 fn recreate(cluster: &Cluster, pod: &Value, deleted: Instant) -> anyhow::Result<()> {
-    let grace = Duration::from_secs(pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or_default());
-    while cluster.current(pod)?.is_some_and(|current| current["metadata"]["uid"] == pod["metadata"]["uid"]) {
+    let grace = Duration::from_secs(Pod(pod).grace_seconds().unwrap_or_default());
+    while cluster.current(pod)?.is_some_and(|current| Object(&current).uid() == Object(pod).uid()) {
         ensure!(deleted.elapsed() < grace.saturating_add(MARGIN), "it is still terminating");
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -65,17 +66,15 @@ pub(crate) fn assign(cluster: &Cluster, volume: &str, node: &Value, change: impl
         change(volume);
     })?;
     if let Some(claim) = claim_of(cluster, &volume)? {
-        cluster
-            .update(&claim, |claim| claim["metadata"]["annotations"][SELECTED_NODE_ANNOTATION] = json!(name(node)))?;
+        cluster.update(&claim, |claim| json::set_annotation(claim, SELECTED_NODE_ANNOTATION, name(node)))?;
     }
     Ok(())
 }
 
 /// Reads the claim that is bound to a volume.
 pub(crate) fn claim_of(cluster: &Cluster, volume: &Value) -> anyhow::Result<Option<Value>> {
-    let reference = &volume["spec"]["claimRef"];
-    let metadata = json!({"name": reference["name"], "namespace": reference["namespace"]});
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
-    let claim = reference.is_object().then(|| cluster.current(&claim)).transpose()?.flatten();
-    Ok(claim.filter(|claim| claim["spec"]["volumeName"] == name(volume)))
+    let Some(reference) = Volume(volume).claim() else { return Ok(None) };
+    let metadata = json!({"name": reference.name(), "namespace": reference.namespace()});
+    let claim = cluster.current(&json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}))?;
+    Ok(claim.filter(|claim| Claim(claim).volume_name() == Some(name(volume))))
 }

@@ -3,7 +3,6 @@
 //! Annotations: <https://velero.io/docs/main/backup-hooks/>
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -11,8 +10,9 @@ use corten_transfer::Place;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::json::{self, annotation, items, name, namespace, text};
+use crate::json::{self, annotation, name, namespace};
 use crate::manifest::Part;
+use crate::views::Pod;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// One namespace must not hold up the backups of all others for ever.
@@ -34,14 +34,12 @@ struct Hook {
 /// Whether a pod has one of these parts mounted.
 pub(super) fn uses(pod: &Value, parts: &[Part]) -> bool {
     let uses = |part: &Part| match &part.place {
-        Place::Bind(path) => items(&pod["spec"]["volumes"])
-            .iter()
-            .any(|volume| Path::new(text(&volume["hostPath"]["path"])).starts_with(path)),
+        Place::Bind(path) => json::mounts_below(pod, path),
         _ => json::claim_names(pod).any(|claim| part.claim == Some(claim)),
     };
-    parts.iter().any(|part| {
-        pod["spec"]["nodeName"] == *part.node && part.namespace.as_deref() == Some(namespace(pod)) && uses(part)
-    })
+    parts
+        .iter()
+        .any(|part| json::node_of(pod) == part.node && part.namespace.as_deref() == Some(namespace(pod)) && uses(part))
 }
 
 /// Returns the running pods that have a hook.
@@ -116,8 +114,8 @@ fn parse(pod: &Value, phase: &str) -> anyhow::Result<Option<Hook>> {
         "Continue" => true,
         other => bail!("its on-error {other:?} is neither Fail nor Continue"),
     };
-    let container =
-        Some(get("container")).filter(|name| !name.is_empty()).unwrap_or(text(&pod["spec"]["containers"][0]["name"]));
+    let first = Pod(pod).containers().first().map_or("", |container| container.name());
+    let container = Some(get("container")).filter(|name| !name.is_empty()).unwrap_or(first);
     Ok(Some(Hook { container: container.to_owned(), command, timeout, may_fail }))
 }
 

@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use corten_api::well_known::{HOLLOW_NODE_LABEL, HOSTNAME_LABEL, LOCAL_PATH_STATE_ANNOTATION, POD_SECURITY_LABEL};
+use corten_api::well_known::{HOLLOW_NODE_LABEL, LOCAL_PATH_STATE_ANNOTATION, POD_SECURITY_LABEL};
 use corten_transfer::Place;
 use serde_json::Value;
 
-use crate::json::{self, annotation, is_compose, items, label, name, namespace, text};
+use crate::json::{self, annotation, is_compose, label, name, namespace, text};
 use crate::manifest::{Part, State};
 use crate::objects::{BIND_RECORD, CLAIMS, NODES, Objects, PODS, VOLUMES};
+use crate::views::{BindLocation, Claim, ConfigMap, Container, Mount, Pod, Source, Volume, Workload};
 
 const EXCLUDE_LABEL: &str = "velero.io/exclude-from-backup";
 const EXCLUDES_ANNOTATION: &str = "backup.velero.io/backup-volumes-excludes";
@@ -48,19 +49,18 @@ pub(super) fn plan(objects: &Objects) -> Plan {
 
 impl Plan {
     fn add_volume(&mut self, objects: &Objects, volume: &Value, pods: &[Value]) {
-        let reference = &volume["spec"]["claimRef"];
-        let key = format!("{}/{}", text(&reference["namespace"]), text(&reference["name"]));
-        let claim = objects.get(CLAIMS, &key).filter(|claim| claim["spec"]["volumeName"] == name(volume));
+        let key = json::claim_of(volume).unwrap_or_default();
+        let claim = objects.get(CLAIMS, &key).filter(|claim| Claim(claim).volume_name() == Some(name(volume)));
         let what = if claim.is_some() { format!("claim {key}") } else { format!("volume {}", name(volume)) };
         let Some(node) = json::data_node(volume) else {
             let source =
-                ["csi", "nfs", "hostPath", "local"].into_iter().find(|source| volume["spec"][source].is_object());
+                ["csi", "nfs", "hostPath", "local"].into_iter().find(|source| Volume(volume).source().is(source));
             self.omitted
                 .insert(format!("{what}: its {} volume is not of a built-in class", source.unwrap_or("external")));
             return;
         };
-        let is_discarded = claim.is_none() && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
-        if is_discarded && (json::is_terminating(volume) || volume["status"]["phase"] == "Released") {
+        let is_discarded = claim.is_none() && Volume(volume).reclaim_policy() == "Delete";
+        if is_discarded && (json::is_terminating(volume) || json::phase(volume) == "Released") {
             return;
         }
         if is_excluded(volume) || claim.as_ref().is_some_and(|claim| is_claim_excluded(objects, claim, pods)) {
@@ -99,30 +99,24 @@ impl Plan {
             }
         };
         for workload in objects.list("deployments").chain(objects.list("jobs")).filter(is_compose) {
-            let (template, project) = (&workload["spec"]["template"], namespace(&workload));
-            for volume in items(&template["spec"]["volumes"]) {
-                let Some(path) = volume["hostPath"]["path"].as_str() else { continue };
+            let (template, project) = (Workload(&workload).template(), namespace(&workload));
+            for volume in template.volumes() {
+                let Some(path) = volume.host_path() else { continue };
                 if excludes(template, volume) || is_namespace_excluded(objects, project) {
                     self.omitted.insert(format!("bind mount {path} in {project}: it is excluded"));
                 } else {
-                    add(
-                        self,
-                        text(&template["spec"]["nodeSelector"][HOSTNAME_LABEL]),
-                        path,
-                        project,
-                        is_written(template, volume),
-                        true,
-                    );
+                    add(self, template.pinned_hostname(), path, project, is_written(template, volume), true);
                 }
             }
         }
         let is_record =
             |record: &Value| name(record) == BIND_RECORD && !is_namespace_excluded(objects, namespace(record));
         for record in objects.list("configmaps").filter(is_record) {
-            for location in record["data"].as_object().into_iter().flat_map(|data| data.values()) {
+            for location in ConfigMap(&record).data().into_iter().flat_map(|data| data.values()) {
                 let location: Value = serde_json::from_str(text(location)).unwrap_or_default();
-                for path in location["sources"].as_object().into_iter().flat_map(|sources| sources.values()) {
-                    add(self, text(&location["node"]), text(path), namespace(&record), true, false);
+                let location = BindLocation(&location);
+                for path in location.sources().into_iter().flat_map(|sources| sources.values()) {
+                    add(self, location.node(), text(path), namespace(&record), true, false);
                 }
             }
         }
@@ -137,20 +131,17 @@ impl Plan {
     }
 
     fn note_inline_volumes(&mut self, pod: &Value) {
-        for volume in items(&pod["spec"]["volumes"]) {
-            let is_requested = listed(pod, INCLUDES_ANNOTATION).any(|listed| volume["name"] == listed);
-            let path = text(&volume["hostPath"]["path"]);
+        for volume in Pod(pod).volumes() {
+            let is_requested = listed(pod, INCLUDES_ANNOTATION).any(|listed| volume.name() == listed);
+            let path = volume.host_path().unwrap_or_default();
             let what = if !path.is_empty()
                 && !is_compose(pod)
-                && is_written(pod, volume)
+                && is_written(Pod(pod), volume)
                 && !is_system_path(path.as_ref(), true)
             {
                 format!("hostPath {path}")
-            } else if volume["nfs"].is_object()
-                || volume["csi"].is_object()
-                || (is_requested && volume["emptyDir"].is_object())
-            {
-                format!("volume {}", text(&volume["name"]))
+            } else if volume.is("nfs") || volume.is("csi") || (is_requested && volume.is("emptyDir")) {
+                format!("volume {}", volume.name())
             } else {
                 continue;
             };
@@ -178,9 +169,9 @@ fn is_namespace_excluded(objects: &Objects, namespace: &str) -> bool {
 /// A claim that several pods use is excluded only if all of them say so.
 fn is_claim_excluded(objects: &Objects, claim: &Value, pods: &[Value]) -> bool {
     let mut votes = pods.iter().filter(|pod| namespace(pod) == namespace(claim)).flat_map(|pod| {
-        let volumes = items(&pod["spec"]["volumes"]).iter();
-        let uses = volumes.filter(move |volume| json::claim_name(pod, volume).as_deref() == Some(name(claim)));
-        uses.map(move |volume| excludes(pod, volume))
+        let volumes = Pod(pod).volumes().into_iter();
+        let uses = volumes.filter(move |volume| json::claim_name(pod, *volume).as_deref() == Some(name(claim)));
+        uses.map(move |volume| excludes(Pod(pod), volume))
     });
     is_excluded(claim)
         || is_namespace_excluded(objects, namespace(claim))
@@ -188,19 +179,19 @@ fn is_claim_excluded(objects: &Objects, claim: &Value, pods: &[Value]) -> bool {
 }
 
 /// Whether a pod or a template excludes one of its volumes, by its name or by a path at which it is mounted.
-fn excludes(pod: &Value, volume: &Value) -> bool {
+fn excludes(pod: Pod<'_>, volume: Source<'_>) -> bool {
     let is_meant =
-        |listed: &str| volume["name"] == listed || mounts(pod, volume).any(|mount| mount["mountPath"] == listed);
-    is_excluded(pod) || listed(pod, EXCLUDES_ANNOTATION).any(is_meant)
+        |listed: &str| volume.name() == listed || mounts(pod, volume).any(|mount| mount.path() == Some(listed));
+    is_excluded(pod.0) || listed(pod.0, EXCLUDES_ANNOTATION).any(is_meant)
 }
 
-fn is_written(pod: &Value, volume: &Value) -> bool {
-    mounts(pod, volume).any(|mount| mount["readOnly"] != true)
+fn is_written(pod: Pod<'_>, volume: Source<'_>) -> bool {
+    mounts(pod, volume).any(|mount| !mount.is_read_only())
 }
 
-fn mounts<'a>(pod: &'a Value, volume: &'a Value) -> impl Iterator<Item = &'a Value> {
-    let containers = items(&pod["spec"]["containers"]).iter().chain(items(&pod["spec"]["initContainers"]));
-    containers.flat_map(|container| items(&container["volumeMounts"])).filter(|mount| mount["name"] == volume["name"])
+fn mounts<'a>(pod: Pod<'a>, volume: Source<'a>) -> impl Iterator<Item = Mount<'a>> {
+    let containers = pod.containers().into_iter().chain(pod.init_containers());
+    containers.flat_map(Container::mounts).filter(move |mount| mount.name() == volume.name())
 }
 
 fn listed<'a>(pod: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -209,6 +200,7 @@ fn listed<'a>(pod: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<
 
 #[cfg(test)]
 mod tests {
+    use corten_api::well_known::HOSTNAME_LABEL;
     use serde_json::json;
 
     use super::*;

@@ -19,10 +19,11 @@ use super::rollback::protections;
 use super::target::{Target, new_volume};
 use super::{Overrides, Source, choose, commit, images, previews, reassign, report, sources};
 use crate::cluster::{Cluster, NODES, VOLUMES, has_code};
-use crate::json::{self, has_condition, name, text};
+use crate::json::{self, has_condition, name};
 use crate::manifest::{Part, State};
 use crate::objects::{self, Objects};
 use crate::repository::{Reader, Repository};
+use crate::views::{Claim, Object, Reference, Volume};
 use crate::workloads;
 
 /// The part of a backup to restore.
@@ -99,7 +100,7 @@ pub fn restore(
         };
         replaced.extend(target.replaces(client)?);
     }
-    for prepared in objects.iter().filter(|prepared| prepared.object["kind"] != "PersistentVolumeClaim") {
+    for prepared in objects.iter().filter(|prepared| json::kind(&prepared.object) != "PersistentVolumeClaim") {
         if cluster.current(&prepared.object).ok().flatten().is_some_and(|current| prepared.differs(&current)) {
             replaced.push(describe(&prepared.object));
         }
@@ -149,9 +150,9 @@ pub fn restore(
 
 fn add_image_owners(namespace: &mut Value, original: &Value) {
     let mut owners = BTreeSet::from_iter([image_owners(namespace), image_owners(original)].concat());
-    owners.remove(text(&namespace["metadata"]["uid"]));
+    owners.remove(Object(namespace).uid());
     if !owners.is_empty() {
-        namespace["metadata"]["annotations"][INHERIT_ANNOTATION] = json!(Vec::from_iter(owners).join(","));
+        json::set_annotation(namespace, INHERIT_ANNOTATION, Vec::from_iter(owners).join(","));
     }
 }
 
@@ -208,7 +209,7 @@ impl Restore<'_> {
             !current.as_ref().is_some_and(json::is_terminating),
             "the claim {to}/{claim} is being deleted: wait until it is gone"
         );
-        let bound = current.as_ref().and_then(|claim| claim["spec"]["volumeName"].as_str());
+        let bound = current.as_ref().and_then(|claim| Claim(claim).volume_name());
         let volume = bound.map(|name| self.cluster.get(&format!("{VOLUMES}/{name}"))).transpose()?.flatten();
         let holder = volume.as_ref().map(|volume| {
             json::data_node(volume)
@@ -236,7 +237,7 @@ impl Restore<'_> {
     /// Names the pods that will be replaced although their node cannot confirm that they have stopped.
     fn warn_of_unconfirmed_deletions(&self, targets: &[Target]) -> anyhow::Result<()> {
         for pod in workloads::active_pods(self.cluster)? {
-            let node = text(&pod["spec"]["nodeName"]);
+            let node = json::node_of(&pod);
             if self.ready(node).is_none() && targets.iter().any(|target| target.is_used_by(&pod)) {
                 eprintln!(
                     "warning: {node} is not Ready. Make sure that it is off, or the pod {}/{} will run twice.",
@@ -277,7 +278,7 @@ impl Restore<'_> {
                 .for_each(|other| reassign::repin(&mut other.object, &hostnames, json::hostname(&target.node)));
         }
         let is_chosen = |claim: &&Value| {
-            claim["kind"] == "PersistentVolumeClaim"
+            json::kind(claim) == "PersistentVolumeClaim"
                 && !json::is_terminating(claim)
                 && self
                     .selection
@@ -290,7 +291,7 @@ impl Restore<'_> {
             let mut claim = Prepared::new(saved, from, to);
             match targets.iter().find(|target| target.source.part.claim.as_deref() == Some(name(saved))) {
                 Some(Target { place: Place::Volume(volume), new_volume, capacity, .. }) => {
-                    claim.object["spec"]["volumeName"] = json!(volume);
+                    Claim::set_volume_name(&mut claim.object, Some(volume));
                     // An expansion may not have finished.
                     let is_kept = |volume: &&Value| json::image_bytes(volume).is_some() && capacity.is_none();
                     if let Some(image) = new_volume.as_ref().filter(is_kept) {
@@ -345,7 +346,9 @@ impl Restore<'_> {
     /// Keeps the objects that return from deleting the data that the namespace has now.
     fn retain(&self, volumes: &[Value]) -> anyhow::Result<()> {
         let Some((_, to)) = self.namespaces().filter(|_| self.selection.claim.is_none()) else { return Ok(()) };
-        let is_used = |volume: &&Value| json::phase(volume) == "Bound" && volume["spec"]["claimRef"]["namespace"] == to;
+        let is_used = |volume: &&Value| {
+            json::phase(volume) == "Bound" && Volume(volume).claim().map(Reference::namespace) == Some(to)
+        };
         let retain = |volume: &mut Value| json::retain_after_restore(volume, Timestamp::now());
         volumes.iter().filter(is_used).try_for_each(|volume| self.cluster.update(volume, retain).map(drop))
     }
@@ -357,7 +360,7 @@ impl Restore<'_> {
             (_, Some(volume)) => self.cluster.create(volume).map(drop),
             _ if !part.has_files() => Ok(()),
             (Place::Volume(volume), None) => workloads::assign(self.cluster, volume, node, |volume| {
-                volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+                json::set_annotation(volume, LOCAL_PATH_STATE_ANNOTATION, "created");
                 json::start_generation(volume);
                 target.capacity.into_iter().for_each(|bytes| json::set_capacity(volume, bytes));
             }),
@@ -390,7 +393,7 @@ impl Restore<'_> {
         for prepared in objects {
             let object = &prepared.object;
             let apply = || match cluster.current(object)? {
-                Some(current) if object["kind"] == "PersistentVolumeClaim" || !prepared.differs(&current) => {
+                Some(current) if json::kind(object) == "PersistentVolumeClaim" || !prepared.differs(&current) => {
                     Ok((current, false))
                 }
                 Some(_) => cluster.update(object, |current| prepared.apply_to(current)).map(|updated| (updated, false)),
@@ -399,7 +402,7 @@ impl Restore<'_> {
             // A controller may have created it meanwhile.
             match apply().or_else(|error| if has_code(&error, 409) { apply() } else { Err(error) }) {
                 Ok((current, is_new)) => {
-                    uids.insert(prepared.uid.as_str(), current["metadata"]["uid"].clone());
+                    uids.insert(prepared.uid.as_str(), Object(&current).uid().to_owned());
                     created.extend(is_new.then_some(prepared));
                 }
                 Err(error) => failed(prepared, error),
@@ -407,8 +410,9 @@ impl Restore<'_> {
         }
         for prepared in created {
             let with_new_uid = |owner: &Value| {
+                let uid = uids.get(Reference(owner).uid())?;
                 let mut owner = owner.clone();
-                owner["uid"] = uids.get(text(&owner["uid"]))?.clone();
+                Reference::set_uid(&mut owner, uid);
                 Some(owner)
             };
             let owners: Vec<Value> = prepared.owners.iter().filter_map(with_new_uid).collect();
@@ -422,5 +426,5 @@ impl Restore<'_> {
 }
 
 fn describe(object: &Value) -> String {
-    format!("{} {}/{}", text(&object["kind"]), json::namespace(object), name(object))
+    format!("{} {}/{}", json::kind(object), json::namespace(object), name(object))
 }

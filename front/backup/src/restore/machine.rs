@@ -10,13 +10,14 @@ use corten_base::Timestamp;
 use corten_cli::printable;
 use corten_store::Backup;
 use corten_transfer::{Client, Layout, Place};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{Overrides, Source, choose, commit, reassign, report, sources};
-use crate::json::{self, image_bytes, items, name, namespace};
+use crate::json::{self, image_bytes, name, namespace};
 use crate::manifest::{Part, State};
 use crate::objects::{self, Edit, NODES, Objects, VOLUMES};
 use crate::repository::{Lock, Reader, Repository};
+use crate::views::{Object, Workload};
 
 /// A restore that has changed nothing yet.
 pub struct MachineRestore {
@@ -102,8 +103,8 @@ impl MachineRestore {
         // The saved record is from before this backup, and may have the failure of an earlier one.
         let last_backup = Some(Attempt { time: self.snapshot.created, error: None });
         let mut object = Record { suspended: true, last_backup, ..Record::of(saved.as_ref()) }.to_object(None);
-        object["metadata"]["uid"] = json!(uuid::Uuid::new_v4().to_string());
-        object["metadata"]["creationTimestamp"] = json!(format!("{:.0}", Timestamp::now()));
+        Object::set_uid(&mut object, &uuid::Uuid::new_v4().to_string());
+        Object::set_created(&mut object, &format!("{:.0}", Timestamp::now()));
         self.edits.push((objects::key("configmaps", &name), Some(object)));
         self.notes.push("Scheduled backups are suspended until you run `corten backup create`.".to_owned());
     }
@@ -173,9 +174,7 @@ fn overlaps(a: &Place, b: &Place) -> bool {
 
 fn needs_several_nodes(objects: &Objects) -> impl Iterator<Item = String> {
     let is_spread = |workload: &Value| {
-        let rules = &workload["spec"]["template"]["spec"]["affinity"]["podAntiAffinity"];
-        workload["spec"]["replicas"].as_u64() > Some(1)
-            && !items(&rules["requiredDuringSchedulingIgnoredDuringExecution"]).is_empty()
+        Workload(workload).replicas() > Some(1) && !Workload(workload).template().anti_affinity().is_empty()
     };
     objects.list("statefulsets").chain(objects.list("deployments")).filter(is_spread).map(|workload| {
         format!(

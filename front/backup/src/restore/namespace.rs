@@ -4,7 +4,8 @@ use corten_api::well_known::{COMPOSE_PROJECT_LABEL, FINISHED_PODS_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::previews;
-use crate::json::{self, annotation, controller, has_condition, items, name, text};
+use crate::json::{self, annotation, controller, has_condition, name};
+use crate::views::{Job, Object, Pod, Reference, Secret, Service, Workload};
 
 /// Dependencies come first. Kinds that are not listed follow the empty name.
 const ORDER: [&str; 10] = [
@@ -49,21 +50,21 @@ pub(super) fn prepare(objects: &[Value], from: &str, to: &str) -> (Vec<Prepared>
     let mut notes = Vec::new();
     for object in objects.iter().filter(|object| !is_derived(object, objects)) {
         match conflict(object).filter(|_| from != to) {
-            _ if object["kind"] == "VolumeSnapshot"
-                && text(&object["apiVersion"]).starts_with("snapshot.storage.k8s.io/") =>
+            _ if json::kind(object) == "VolumeSnapshot"
+                && Object(object).api_version().starts_with("snapshot.storage.k8s.io/") =>
             {
                 notes.push(format!("VolumeSnapshot {}: a new one would have other data", name(object)));
             }
-            Some(why) => notes.push(format!("{} {}: {why}", text(&object["kind"]), name(object))),
+            Some(why) => notes.push(format!("{} {}: {why}", json::kind(object), name(object))),
             None => {
                 let mut new = Prepared::new(object, from, to);
                 if let Some(replicas) = unfinished_replicas(object, objects) {
-                    new.object["spec"]["replicas"] = json!(replicas);
+                    Workload::set_replicas(&mut new.object, Some(replicas));
                 }
                 if from != to && unpublish(&mut new.object) {
                     notes.push(format!(
                         "the public ports of {} {}: the original needs them",
-                        text(&object["kind"]),
+                        json::kind(object),
                         name(object)
                     ));
                 }
@@ -72,7 +73,7 @@ pub(super) fn prepare(objects: &[Value], from: &str, to: &str) -> (Vec<Prepared>
         }
     }
     let position = |kind: &str| ORDER.iter().position(|listed| *listed == kind);
-    prepared.sort_by_key(|prepared| position(text(&prepared.object["kind"])).or(position("")));
+    prepared.sort_by_key(|prepared| position(json::kind(&prepared.object)).or(position("")));
     (prepared, notes)
 }
 
@@ -83,11 +84,11 @@ impl Prepared {
         object["metadata"]["namespace"] = json!(to);
         rename_project(&mut object, from, to);
         json::remove(&mut object, "/metadata/annotations", &["deployment.kubernetes.io/revision"]);
-        match text(&saved["kind"]) {
-            "Service" if saved["spec"]["clusterIP"] != "None" => {
+        match json::kind(saved) {
+            "Service" if Service(saved).cluster_ip() != "None" => {
                 json::remove(&mut object, "/spec", &["clusterIP", "clusterIPs"]);
             }
-            "Job" if saved["spec"]["manualSelector"] != true => {
+            "Job" if !Job(saved).has_manual_selector() => {
                 json::remove(&mut object, "/spec", &["selector"]);
                 for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
                     json::remove(&mut object, labels, &["controller-uid", "batch.kubernetes.io/controller-uid"]);
@@ -96,8 +97,8 @@ impl Prepared {
             "RoleBinding" => {
                 let subjects = object.get_mut("subjects").and_then(Value::as_array_mut).into_iter().flatten();
                 subjects
-                    .filter(|subject| subject["namespace"] == from)
-                    .for_each(|subject| subject["namespace"] = json!(to));
+                    .filter(|subject| Reference(subject).namespace() == from)
+                    .for_each(|subject| Reference::set_namespace(subject, to));
             }
             "PersistentVolumeClaim" => {
                 json::remove(&mut object, "/spec", &["volumeName", "dataSource", "dataSourceRef"]);
@@ -109,14 +110,14 @@ impl Prepared {
             }
             _ => {}
         }
-        let metadata = &saved["metadata"];
-        Self { object, uid: text(&metadata["uid"]).to_owned(), owners: items(&metadata["ownerReferences"]).to_vec() }
+        let owners = Object(saved).owners().iter().map(|owner| owner.0.clone()).collect();
+        Self { object, uid: Object(saved).uid().to_owned(), owners }
     }
 
     /// Whether the existing object would change. Pods and Jobs cannot, and stay.
     pub(super) fn differs(&self, current: &Value) -> bool {
         let to = json::namespace(current);
-        !matches!(text(&current["kind"]), "Pod" | "Job")
+        !matches!(json::kind(current), "Pod" | "Job")
             && comparable(&Self::new(current, to, to).object) != comparable(&self.object)
     }
 
@@ -154,11 +155,11 @@ fn unpublish(object: &mut Value) -> bool {
         let ports = owner.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten();
         ports.for_each(|port| json::remove(port, "", fields));
     };
-    if object["kind"] == "Service" {
-        let spec = &mut object["spec"];
-        if matches!(text(&spec["type"]), "LoadBalancer" | "NodePort") {
-            spec["type"] = json!("ClusterIP");
+    if json::kind(object) == "Service" {
+        if matches!(Service(object).type_(), "LoadBalancer" | "NodePort") {
+            Service::set_type(object, "ClusterIP");
         }
+        let spec = &mut object["spec"];
         remove_from_ports(spec, &["nodePort"]);
         json::remove(spec, "", &EXTERNAL_FIELDS);
         json::remove(object, "/metadata/annotations", &["service.beta.kubernetes.io/load-balancer-source-ranges"]);
@@ -186,10 +187,10 @@ fn comparable(object: &Value) -> Value {
 /// Whether the cluster creates an object by itself, or it must not run again.
 fn is_derived(object: &Value, all: &[Value]) -> bool {
     let has_selector = |service: &Value| {
-        service["kind"] == "Service" && name(service) == name(object) && service["spec"]["selector"].is_object()
+        json::kind(service) == "Service" && name(service) == name(object) && Service(service).selector().is_some()
     };
     json::is_terminating(object)
-        || match text(&object["kind"]) {
+        || match json::kind(object) {
             "Event" | "Lease" | "PersistentVolumeClaim" => true,
             "Pod" => controller(object).is_some() || json::is_finished(object),
             "ReplicaSet" | "ControllerRevision" | "EndpointSlice" => controller(object).is_some(),
@@ -207,10 +208,9 @@ fn is_derived(object: &Value, all: &[Value]) -> bool {
 /// Returns the replicas that a Deployment still needs, if some have finished and must not run again.
 fn unfinished_replicas(object: &Value, all: &[Value]) -> Option<u64> {
     let is_own = |set: &&Value| {
-        let mut owners = items(&set["metadata"]["ownerReferences"]).iter();
-        set["kind"] == "ReplicaSet" && owners.any(|owner| owner["uid"] == object["metadata"]["uid"])
+        json::kind(set) == "ReplicaSet" && Object(set).owners().iter().any(|owner| owner.uid() == Object(object).uid())
     };
-    let replicas = object["spec"]["replicas"].as_u64().filter(|_| object["kind"] == "Deployment")?;
+    let replicas = Workload(object).replicas().filter(|_| json::kind(object) == "Deployment")?;
     let finished =
         all.iter().filter(is_own).flat_map(|set| annotation(set, FINISHED_PODS_ANNOTATION).split_terminator(','));
     Some(finished.count() as u64).filter(|count| *count > 0).map(|count| replicas.saturating_sub(count))
@@ -218,15 +218,14 @@ fn unfinished_replicas(object: &Value, all: &[Value]) -> Option<u64> {
 
 /// Says why a copy of an object cannot be beside the original.
 fn conflict(object: &Value) -> Option<&'static str> {
-    let mut specs = POD_SPECS.iter().filter_map(|spec| object.pointer(spec));
-    let mut volumes = specs.clone().flat_map(|spec| items(&spec["volumes"]));
-    if volumes.any(|volume| volume["hostPath"].is_object() || volume["nfs"].is_object()) {
+    let pods = [Pod(object), Workload(object).template(), Workload(object).job_template()];
+    if pods.into_iter().flat_map(Pod::volumes).any(|volume| volume.is("hostPath") || volume.is("nfs")) {
         Some("it would share a directory with the original")
-    } else if specs.any(|spec| spec["hostNetwork"] == true) {
+    } else if pods.into_iter().any(Pod::uses_host_network) {
         Some("it would share the node's ports with the original")
-    } else if matches!(text(&object["kind"]), "Ingress" | "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "Gateway") {
+    } else if matches!(json::kind(object), "Ingress" | "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "Gateway") {
         Some("it would take the original's traffic")
-    } else if object["type"] == "helm.sh/release.v1" {
+    } else if Secret(object).type_() == "helm.sh/release.v1" {
         Some("Helm would manage the original's objects through it")
     } else {
         None

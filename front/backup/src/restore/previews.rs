@@ -2,25 +2,25 @@
 
 use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::namespace::Prepared;
 use crate::cluster::Cluster;
-use crate::json::{is_terminating, items, name, text};
-
-const TTL: &str = "ttlSecondsAfterFinished";
+use crate::json::{self, is_terminating, name};
+use crate::views::{Job, Object, Reference};
 
 pub(super) fn is_expiry(object: &Value) -> bool {
-    object["kind"] == "Job" && object["spec"]["completions"] == 0 && object["spec"][TTL].is_number()
+    json::kind(object) == "Job" && Job(object).completions() == Some(0) && Job(object).ttl_seconds().is_some()
 }
 
 /// Shortens the TTL of a preview to what was left of it at the time of the backup.
 pub(super) fn deduct_elapsed(object: &mut Value, backup_time: Timestamp) {
     if is_expiry(object)
-        && let Ok(start) = text(&object["metadata"]["creationTimestamp"]).parse::<Timestamp>()
+        && let Ok(start) = Object(object).created().parse::<Timestamp>()
     {
         let elapsed = backup_time.duration_since(start).as_secs().try_into().unwrap_or(0);
-        object["spec"][TTL] = json!(object["spec"][TTL].as_u64().map(|ttl| ttl.saturating_sub(elapsed)));
+        let left = Job(object).ttl_seconds().map(|ttl| ttl.saturating_sub(elapsed));
+        Job::set_ttl_seconds(object, left);
     }
 }
 
@@ -32,17 +32,19 @@ pub(super) fn keep_permanent(cluster: &Cluster, objects: &mut Vec<Prepared>) -> 
             continue;
         }
         let job_name = name(&job.object);
-        let dependents = objects.iter().filter(|other| other.owners.iter().any(|owner| owner["uid"] == job.uid));
+        let dependents =
+            objects.iter().filter(|other| other.owners.iter().any(|owner| Reference(owner).uid() == job.uid));
         let present = present_objects(cluster, &job.object, dependents)?;
         for current in &present {
-            let is_owned = items(&current["metadata"]["ownerReferences"]).iter().any(|owner| owner["name"] == job_name);
+            let is_owned = Object(current).owners().iter().any(|owner| owner.name() == job_name);
             anyhow::ensure!(
                 !is_owned && !is_terminating(current),
                 "the preview of the Job {job_name} is being removed: wait until it is gone"
             );
         }
         if present.is_empty() {
-            say!("The Job {job_name} removes its preview {} s after the restore.", job.object["spec"][TTL]);
+            let ttl = Job(&job.object).ttl_seconds().unwrap_or_default();
+            say!("The Job {job_name} removes its preview {ttl} s after the restore.");
         } else {
             say!("Left out: Job {job_name}: its project is no longer a preview");
             obsolete.push(job.uid.clone());
@@ -58,14 +60,15 @@ fn present_objects<'a>(
     job: &Value,
     saved: impl Iterator<Item = &'a Prepared>,
 ) -> anyhow::Result<Vec<Value>> {
-    let project_of = |object: &Value| object["metadata"]["labels"][COMPOSE_PROJECT_LABEL].as_str().map(str::to_owned);
+    let project_of =
+        |object: &Value| Some(json::label(object, COMPOSE_PROJECT_LABEL).to_owned()).filter(|name| !name.is_empty());
     let mut present = Vec::new();
     let mut project = None;
     for Prepared { object, .. } in saved {
         present.extend(cluster.current(object)?);
         project = project.or(project_of(object));
     }
-    let namespace = text(&job["metadata"]["namespace"]);
+    let namespace = json::namespace(job);
     let claims = cluster.list(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims"))?;
     present.extend(claims.into_iter().filter(|claim| project.is_some() && project_of(claim) == project));
     Ok(present)

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::json::{self, annotation, is_compose, name, text};
 use crate::objects::{BIND_RECORD, CLAIMS, Edit, NODES, Objects, PODS, VOLUMES};
+use crate::views::{BindLocation, Claim, Pod, Workload};
 
 /// `gone` are the nodes that `node` replaces. The volumes in `lost` stay assigned to them.
 pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: &BTreeSet<&str>) -> Vec<Edit> {
@@ -38,9 +39,9 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
     });
     edit(CLAIMS, &|claim| {
         if gone.contains(annotation(claim, SELECTED_NODE_ANNOTATION))
-            && !lost.contains(text(&claim["spec"]["volumeName"]))
+            && !lost.contains(Claim(claim).volume_name().unwrap_or_default())
         {
-            claim["metadata"]["annotations"][SELECTED_NODE_ANNOTATION] = json!(node);
+            json::set_annotation(claim, SELECTED_NODE_ANNOTATION, node);
         }
         true
     });
@@ -51,8 +52,8 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
         });
     }
     edit(PODS, &|pod| {
-        let is_bound = gone.contains(text(&pod["spec"]["nodeName"]));
-        let is_pinned = is_compose(pod) && hostnames.contains(text(&pod["spec"]["nodeSelector"][HOSTNAME_LABEL]));
+        let is_bound = gone.contains(json::node_of(pod));
+        let is_pinned = is_compose(pod) && hostnames.contains(Pod(pod).pinned_hostname());
         json::is_finished(pod) || !(is_bound || is_pinned) || json::unbind_pod(pod)
     });
     edits
@@ -60,20 +61,17 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
 
 /// Ties a compose service, or the record of a removed one, to the node that has its bind mounts now.
 pub(super) fn repin(object: &mut Value, from: &BTreeSet<String>, to: &str) {
-    let replace =
-        |value: Option<&mut Value>| value.filter(|value| from.contains(text(value))).map(|value| *value = json!(to));
     if is_compose(object) {
-        replace(
-            object
-                .pointer_mut("/spec/template/spec/nodeSelector")
-                .and_then(|selector| selector.get_mut(HOSTNAME_LABEL)),
-        );
+        if from.contains(Workload(object).template().pinned_hostname()) {
+            object["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL] = json!(to);
+        }
     } else if name(object) == BIND_RECORD {
         for entry in
             object.get_mut("data").and_then(Value::as_object_mut).into_iter().flat_map(|data| data.values_mut())
         {
             let mut location: Value = serde_json::from_str(text(entry)).unwrap_or_default();
-            if replace(location.get_mut("node")).is_some() {
+            if from.contains(BindLocation(&location).node()) {
+                BindLocation::set_node(&mut location, to);
                 *entry = json!(location.to_string());
             }
         }

@@ -7,8 +7,9 @@ use corten_transfer::{Client, Place};
 use serde_json::{Value, json};
 
 use super::Source;
-use crate::json::{self, annotation, items, name, text};
+use crate::json::{self, annotation, name};
 use crate::manifest::Part;
+use crate::views::{Pod, Volume};
 
 /// Where one part goes.
 pub(super) struct Target {
@@ -36,7 +37,7 @@ impl Target {
         let claim = format!("{namespace}/{claim}");
         let is_left = |volume: &&Value| {
             json::claim_of(volume).as_ref() == Some(&claim)
-                && volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
+                && Volume(volume).reclaim_policy() == "Retain"
                 && !json::is_terminating(volume)
         };
         for volume in volumes.iter().filter(is_left) {
@@ -61,15 +62,14 @@ impl Target {
     }
 
     pub(super) fn is_used_by(&self, pod: &Value) -> bool {
-        let is_bound = pod["spec"]["nodeName"].is_string() && self.source.part.has_files();
+        let is_bound = Pod(pod).node().is_some() && self.source.part.has_files();
         match (&self.claim, &self.place) {
             (Some((namespace, claim)), _) => {
                 is_bound && json::namespace(pod) == namespace && json::claim_names(pod).any(|used| used == *claim)
             }
             (None, Place::Bind(path)) => {
-                let is_inside = |volume: &Value| Path::new(text(&volume["hostPath"]["path"])).starts_with(path);
-                let is_near = [name(&self.node), &self.source.part.node].contains(&text(&pod["spec"]["nodeName"]));
-                is_bound && is_near && items(&pod["spec"]["volumes"]).iter().any(is_inside)
+                let is_near = [name(&self.node), &self.source.part.node].contains(&json::node_of(pod));
+                is_bound && is_near && json::mounts_below(pod, path)
             }
             (None, _) => false,
         }
@@ -84,7 +84,7 @@ pub(super) fn new_volume(mut volume: Value, name: &str, node: &Value, namespace:
     json::remove(&mut volume, "/metadata/annotations", &[RETAIN_UNTIL_ANNOTATION]);
     volume["metadata"]["name"] = json!(name);
     volume["metadata"]["finalizers"] = json!([LOCAL_PATH]);
-    volume["metadata"]["annotations"][LOCAL_PATH_STATE_ANNOTATION] = json!("created");
+    json::set_annotation(&mut volume, LOCAL_PATH_STATE_ANNOTATION, "created");
     if json::image_bytes(&volume).is_some() {
         volume["spec"]["csi"]["volumeHandle"] = json!(name);
     } else {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::namespace::Prepared;
 use crate::cluster::Cluster;
-use crate::json::{items, text};
+use crate::views::{Field, Object, Registry};
 use push::Destination;
 pub(super) use saved::SavedRegistry;
 
@@ -44,17 +44,16 @@ impl<'a> RegistryImages<'a> {
         for prepared in &*objects {
             names.extend(image_names_in(prepared.object.to_string().as_bytes()).map(str::to_owned));
         }
-        let hosts = cluster.get(REGISTRY.path())?.unwrap_or_default()["names"].take();
-        let former_hosts = saved.hosts();
+        let (registry, former_hosts) = (cluster.get(REGISTRY.path())?.unwrap_or_default(), saved.hosts());
+        let (hosts, former_hosts) = (Registry(&registry).hosts(), Vec::read(&former_hosts));
         let mut plan = Self { cluster, saved, needed: Vec::new(), defects: Vec::new() };
         for name in names {
             let Ok(image) = name.parse::<ImageRef>() else { continue };
-            let is_among = |hosts: &Value| items(hosts).iter().any(|host| is_named(image.registry(), text(host)));
+            let is_among = |hosts: &[&str]| hosts.iter().any(|host| is_named(image.registry(), host));
             let host = if is_among(&hosts) {
                 image.registry()
             } else if is_among(&former_hosts) {
-                let mut hosts = items(&hosts).iter().map(text);
-                hosts.find(|host| host.starts_with("localhost:")).context("the registry has no local name")?
+                hosts.iter().find(|host| host.starts_with("localhost:")).context("the registry has no local name")?
             } else {
                 continue;
             };
@@ -107,7 +106,7 @@ impl<'a> RegistryImages<'a> {
         }
         let owner = repository.split('/').next().unwrap_or_default();
         let current = self.cluster.get(&format!("/api/v1/namespaces/{owner}"))?.unwrap_or_default();
-        let is_current = |saved: Value| image_owners(&current).iter().any(|uid| saved["metadata"]["uid"] == *uid);
+        let is_current = |saved: Value| image_owners(&current).iter().any(|uid| Object(&saved).uid() == uid);
         // The image of a deleted namespace must not pass to a later one of that name.
         let stays = [from, to] == [owner; 2] || self.saved.objects.get("namespaces", owner).is_none_or(is_current);
         if !stays && owner != from {

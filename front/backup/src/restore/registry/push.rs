@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use super::saved::SavedManifest;
 use crate::cluster::Cluster;
-use crate::json::{items, text};
 use crate::progress::Progress;
 use crate::repository::Reader;
+use crate::views::{Failure, Tags};
 
 /// A manifest is acknowledged only when other servers have copied its layers.
 const TIMEOUT: Duration = Duration::from_mins(30);
@@ -51,10 +51,10 @@ impl Destination<'_> {
         let mut query = String::new();
         loop {
             let page = self.get(&format!("tags/list{query}"))?.unwrap_or_default();
-            match items(&page["tags"]) {
+            match &Tags(&page).tags()[..] {
                 [] => return Ok(false),
-                tags if tags.iter().any(|listed| listed == tag) => return Ok(true),
-                [.., last] => query = format!("?last={}", text(last)),
+                tags if tags.contains(&tag) => return Ok(true),
+                [.., last] => query = format!("?last={last}"),
             }
         }
     }
@@ -99,6 +99,7 @@ fn successful(response: Response<Bytes>) -> anyhow::Result<Response<Bytes>> {
         return Ok(response);
     }
     let failure: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-    let message = failure["errors"][0]["message"].as_str().unwrap_or(text(&failure["message"]));
+    let first = Failure(&failure).errors().first().and_then(|error| error.message());
+    let message = first.or(Failure(&failure).message()).unwrap_or_default();
     bail!("the registry responds with {}: {message}", response.status())
 }

@@ -8,11 +8,11 @@ use corten_image::{ImageRef, REGISTRY_DIR, blob_file};
 use rustic_core::repofile::Node;
 use serde_json::Value;
 
-use crate::json::{items, text};
 use crate::objects::Objects;
 use crate::repository::Reader;
 use crate::restore::Source;
 use crate::restore::images::read_document;
+use crate::views::{Descriptor, ImageManifest, ImageRecord};
 
 /// Limits for the manifests of one image.
 const MAX_DEPTH: usize = 8;
@@ -55,14 +55,14 @@ impl SavedRegistry<'_> {
             bytes += content.len();
             ensure!(depth <= MAX_DEPTH && bytes <= MAX_BYTES, "it has too many manifests");
             let document: Value = serde_json::from_slice(&content)?;
-            let entries = items(&document["manifests"]).iter();
-            pending.extend(entries.map(|entry| (text(&entry["digest"]).to_owned(), depth + 1)));
+            let document = ImageManifest(&document);
+            pending.extend(document.manifests().iter().map(|entry| (entry.digest().to_owned(), depth + 1)));
             let mut blobs = Vec::new();
             // The registry has checked that the repository has these, but not a non-distributable layer.
-            let parts = items(&document["layers"]).iter().chain([&document["config"]]);
+            let parts = document.layers().into_iter().chain([document.config()]);
             let is_index = media_type.contains(".index.") || media_type.contains(".list.");
             for descriptor in parts.filter(|descriptor| !is_index && !is_external(descriptor)) {
-                let digest = text(&descriptor["digest"]);
+                let digest = descriptor.digest();
                 let Some(file) = self.blob(digest)? else { return Ok(None) };
                 blobs.push((digest.to_owned(), file));
             }
@@ -77,7 +77,7 @@ impl SavedRegistry<'_> {
         let namespace = self.objects.get("namespaces", repository.split('/').next().unwrap_or_default());
         let owners = image_owners(&namespace.unwrap_or_default());
         let record = self.objects.get("corten-images/orphans/content", &format!("{repository}@{digest}"));
-        record.is_some_and(|record| owners.iter().all(|uid| record["namespaceUid"] != *uid))
+        record.is_some_and(|record| owners.iter().all(|uid| ImageRecord(&record).namespace_uid() != Some(uid)))
     }
 
     fn resolve(&self, image: &ImageRef) -> anyhow::Result<Option<String>> {
@@ -86,7 +86,7 @@ impl SavedRegistry<'_> {
         }
         // The files of a replicated registry may lag behind its records.
         match self.objects.get("corten-images/registry/tags", &format!("{}:{}", image.repository(), image.version())) {
-            Some(record) => Ok(record["digest"].as_str().map(str::to_owned)),
+            Some(record) => Ok(ImageRecord(&record).digest().map(str::to_owned)),
             None => self.read_text(&directory(image).join("tags").join(image.version())),
         }
     }
@@ -112,9 +112,9 @@ impl SavedRegistry<'_> {
     }
 }
 
-fn is_external(descriptor: &Value) -> bool {
-    let media_type = text(&descriptor["mediaType"]);
-    !items(&descriptor["urls"]).is_empty() && [".nondistributable", ".foreign"].iter().any(|it| media_type.contains(it))
+fn is_external(descriptor: &Descriptor<'_>) -> bool {
+    let media_type = descriptor.media_type();
+    !descriptor.urls().is_empty() && [".nondistributable", ".foreign"].iter().any(|it| media_type.contains(it))
 }
 
 /// Returns the directory of an image's repository, relative to an image store.

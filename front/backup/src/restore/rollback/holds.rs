@@ -5,10 +5,10 @@ use std::time::Duration;
 use corten_api::generation::{HOLD_ANNOTATION, Hold, INVENTORY_ANNOTATION, REQUESTED};
 use corten_api::well_known::HOLLOW_NODE_LABEL;
 use corten_base::Timestamp;
-use serde_json::json;
 
-use crate::json::{self, label, text};
+use crate::json::{self, label};
 use crate::objects::{Edit, NODES, Objects, VOLUMES};
+use crate::views::Lease;
 
 /// A server that has been stopped for longer may have missed the restore or the move of a volume.
 const MAX_AGE: Duration = Duration::from_mins(10);
@@ -16,7 +16,7 @@ const MAX_AGE: Duration = Duration::from_mins(10);
 /// Whether a store has followed its cluster until shortly before `now`.
 pub(super) fn was_current(store: &Objects, now: Timestamp) -> bool {
     let mut heartbeats = store.list("leases/kube-node-lease");
-    heartbeats.any(|lease| text(&lease["spec"]["renewTime"]).parse().is_ok_and(|time: Timestamp| time + MAX_AGE > now))
+    heartbeats.any(|lease| Lease(&lease).renewed().parse().is_ok_and(|time: Timestamp| time + MAX_AGE > now))
 }
 
 /// Asks each node for its data. Unless the restore `is_informed`, the volumes wait for the responses; those that have got
@@ -24,13 +24,13 @@ pub(super) fn was_current(store: &Objects, now: Timestamp) -> bool {
 pub(super) fn plan(objects: &Objects, is_informed: bool, started: Timestamp) -> Vec<Edit> {
     let mut edits = Vec::new();
     for (key, mut node) in objects.entries(NODES).filter(|(_, node)| label(node, HOLLOW_NODE_LABEL).is_empty()) {
-        node["metadata"]["annotations"][INVENTORY_ANNOTATION] = json!(REQUESTED);
+        json::set_annotation(&mut node, INVENTORY_ANNOTATION, REQUESTED);
         edits.push((key.clone(), Some(node)));
     }
     for (key, mut volume) in objects.entries(VOLUMES) {
         let is_in_use = json::data_node(&volume).is_some() && json::phase(&volume) == "Bound";
         if is_in_use && json::generation(&volume) < started && (!is_informed || json::hold(&volume).is_some()) {
-            volume["metadata"]["annotations"][HOLD_ANNOTATION] = json!(Hold::Unconfirmed.encode());
+            json::set_annotation(&mut volume, HOLD_ANNOTATION, Hold::Unconfirmed.encode());
             edits.push((key.clone(), Some(volume)));
         }
     }

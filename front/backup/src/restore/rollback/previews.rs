@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use crate::json::{is_terminating, items, name, namespace};
+use crate::json::{is_terminating, name, namespace};
 use crate::objects::{self, Edit, Objects};
 use crate::restore::previews::is_expiry;
+use crate::views::{Object, Reference};
 
 const JOBS: &str = "jobs";
 
@@ -28,7 +29,7 @@ pub(super) fn keep_permanent(saved: &Objects, current: &Objects) -> Vec<Edit> {
         edits.push((objects::key(JOBS, &format!("{}/{}", namespace(&job), name(&job))), None));
         for (key, mut object) in saved.entries_in(namespace(&job)).filter(|(_, object)| is_owner(&job, object)) {
             let owners = object["metadata"]["ownerReferences"].as_array_mut();
-            owners.into_iter().for_each(|owners| owners.retain(|owner| owner["name"] != name(&job)));
+            owners.into_iter().for_each(|owners| owners.retain(|owner| Reference(owner).name() != name(&job)));
             edits.push((key.clone(), Some(object)));
         }
     }
@@ -42,7 +43,5 @@ fn is_permanent(job: &Value, saved: &Objects, current: &Objects) -> bool {
 }
 
 fn is_owner(job: &Value, object: &Value) -> bool {
-    items(&object["metadata"]["ownerReferences"])
-        .iter()
-        .any(|owner| owner["kind"] == "Job" && owner["name"] == name(job))
+    Object(object).owners().iter().any(|owner| owner.kind() == "Job" && owner.name() == name(job))
 }

@@ -3,7 +3,7 @@
 use corten_api::well_known::{CONFINED_LABEL, POD_SECURITY_LABEL};
 use serde_json::Value;
 
-use crate::json::{label, name, namespace, text};
+use crate::json::{self, label, name, namespace};
 use crate::objects::{NAMESPACES, Objects};
 
 /// The resources whose objects restrict something.
@@ -45,7 +45,7 @@ pub(super) fn lost(saved: &Objects, current: &Objects) -> Vec<String> {
 /// Gives a namespace those labels of `other` that are stricter than its own.
 pub(in crate::restore) fn tighten(namespace: &mut Value, other: &Value) {
     for key in Vec::from_iter(stricter_labels(other, namespace)) {
-        namespace["metadata"]["labels"][key] = label(other, key).into();
+        json::set_label(namespace, key, label(other, key));
     }
 }
 
@@ -77,5 +77,5 @@ fn full_name(object: &Value) -> String {
 }
 
 fn describe(object: &Value) -> String {
-    format!("{} {}", text(&object["kind"]), full_name(object))
+    format!("{} {}", json::kind(object), full_name(object))
 }

@@ -9,10 +9,10 @@ use corten_api::well_known::{LOCAL_PATH_STATE_ANNOTATION, VOLUME_NODE_LABEL};
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::json::{self, annotation, claim_of, generation, is_terminating, label, name, phase, text};
+use crate::json::{self, annotation, claim_of, generation, is_terminating, label, name, phase};
 use crate::objects::{self, CLAIMS, Edit, Objects, PODS, VOLUMES};
+use crate::views::{self, Claim, Object};
 
-const POLICY: &str = "persistentVolumeReclaimPolicy";
 /// A volume that is this much older than a snapshot, and is not in it, had been deleted.
 const CLOCK_MARGIN: Duration = Duration::from_mins(5);
 
@@ -48,7 +48,7 @@ pub(super) fn plan(saved: &Objects, saved_at: Timestamp, current: Option<&Object
     for (name, Volume { mut object, is_current }) in volumes {
         // The deletion that the snapshot has caught may have been stopped since.
         if !is_current && is_discarded(&object) {
-            object["spec"][POLICY] = json!("Retain");
+            views::Volume::set_reclaim_policy(&mut object, "Retain");
         }
         json::retain_after_restore(&mut object, now);
         if saved.get(VOLUMES, &name).as_ref() != Some(&object) {
@@ -73,14 +73,14 @@ fn supersedes(volume: &Value, saved: &Objects, saved_at: Timestamp) -> bool {
 
 /// Whether a volume's data is about to be deleted.
 fn is_discarded(volume: &Value) -> bool {
-    volume["spec"][POLICY] == "Delete" && (is_terminating(volume) || phase(volume) == "Released")
+    views::Volume(volume).reclaim_policy() == "Delete" && (is_terminating(volume) || phase(volume) == "Released")
 }
 
 impl Plan {
     /// Binds a claim to the newest of the volumes that refer to its name, and releases the others.
     fn choose(&mut self, key: &str, mut volumes: Vec<&mut Volume>, saved: &Objects, current: &Objects) {
         let claim = saved.get(CLAIMS, key).filter(|claim| !is_terminating(claim));
-        let named = claim.as_ref().map_or("", |claim| text(&claim["spec"]["volumeName"]));
+        let named = claim.as_ref().and_then(|claim| Claim(claim).volume_name()).unwrap_or_default();
         // A claim of another class keeps its volume.
         let is_foreign = !named.is_empty() && volumes.iter().all(|volume| name(&volume.object) != named);
         let is_in_use = |volume: &Value| matches!(phase(volume), "Bound" | "Available");
@@ -119,7 +119,7 @@ impl Plan {
     /// Takes a claim's pods off the nodes that no longer have its data.
     fn move_pods(&mut self, claim: &Value, node: &str, saved: &Objects) {
         for (key, mut pod) in saved.entries(&format!("{PODS}/{}", json::namespace(claim))) {
-            let is_elsewhere = ![node, ""].contains(&text(&pod["spec"]["nodeName"]));
+            let is_elsewhere = ![node, ""].contains(&json::node_of(&pod));
             if is_elsewhere && !json::is_finished(&pod) && json::claim_names(&pod).any(|used| used == name(claim)) {
                 self.edits.push((key.clone(), json::unbind_pod(&mut pod).then_some(pod)));
             }
@@ -129,15 +129,15 @@ impl Plan {
 
 /// `later` is the claim of the same name in the replaced store, which has the volume's current size and class.
 fn bind(claim: &mut Value, volume: &mut Value, later: Option<Value>) {
-    if let Some(later) = later.filter(|later| later["spec"]["volumeName"] == name(volume)) {
+    if let Some(later) = later.filter(|later| Claim(later).volume_name() == Some(name(volume))) {
         for field in ["spec", "status"] {
             claim[field] = later[field].clone();
         }
-        for (key, value) in later["metadata"]["annotations"].as_object().into_iter().flatten() {
-            claim["metadata"]["annotations"][key] = value.clone();
+        for (key, value) in Object(&later).annotations().into_iter().flatten() {
+            json::set_annotation(claim, key, value.clone());
         }
     }
-    claim["spec"]["volumeName"] = json!(name(volume));
+    Claim::set_volume_name(claim, Some(name(volume)));
     volume["spec"]["claimRef"]["uid"] = claim["metadata"]["uid"].clone();
     if phase(volume) != "Bound" {
         volume["status"] = json!({"phase": "Bound"});
@@ -148,6 +148,6 @@ fn bind(claim: &mut Value, volume: &mut Value, later: Option<Value>) {
 fn release(volume: &mut Value) {
     // No claim has this UID.
     volume["spec"]["claimRef"]["uid"] = volume["metadata"]["uid"].clone();
-    volume["spec"][POLICY] = json!("Retain");
+    views::Volume::set_reclaim_policy(volume, "Retain");
     volume["status"] = json!({"phase": "Released"});
 }
