@@ -35,7 +35,7 @@ mod volumes;
 pub use accept::accept_copy;
 pub use cluster::{Cluster, TlsPort};
 pub use create::create;
-pub use maintain::{list, pin, prune, record_attempt, run_scheduled, verify};
+pub use maintain::{list, pin, prune, record_attempt, report_attempt, run_scheduled, verify};
 pub use move_volumes::move_volumes;
 pub use objects::{Edit, server_addresses};
 pub use repository::{Access, Repository};

@@ -237,6 +237,13 @@ pub fn record_attempt(cluster: &Cluster, result: anyhow::Result<()>) -> anyhow::
     }))
 }
 
+/// Prints the outcome of a scheduled run as an [`Attempt`] in JSON, and returns it. The server that has started the run
+/// reads the last line of the standard output.
+pub fn report_attempt(result: anyhow::Result<()>) -> anyhow::Result<()> {
+    say!("{}", json!(attempt(&result)));
+    result
+}
+
 pub(crate) fn record_backups(
     cluster: &Cluster,
     repository: &Repository,

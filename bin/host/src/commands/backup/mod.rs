@@ -22,7 +22,7 @@ pub(super) enum Backup {
         /// Keep it until it is unpinned, whatever the retention
         #[arg(long)]
         pin: bool,
-        /// Also apply the retention, and verify the repository if that is due
+        /// Also apply the retention, verify the repository if that is due, and print the outcome as JSON
         #[arg(long, hide = true)]
         scheduled: bool,
     },
@@ -70,11 +70,14 @@ pub(super) struct Pin {
 pub(super) fn run(command: &Backup) -> anyhow::Result<ExitCode> {
     match command {
         Backup::Create { repository, pin, scheduled } => {
-            let server = repository.load()?;
-            server.require_active()?;
-            let access = server.access()?;
-            let cluster = server.cluster()?;
-            corten_cluster_backup::record_attempt(&cluster, create(&server, &cluster, &access, *pin, *scheduled))?;
+            let run = || {
+                let server = repository.load()?;
+                server.require_active()?;
+                let access = server.access()?;
+                let cluster = server.cluster()?;
+                corten_cluster_backup::record_attempt(&cluster, create(&server, &cluster, &access, *pin, *scheduled))
+            };
+            if *scheduled { corten_cluster_backup::report_attempt(run()) } else { run() }?;
         }
         Backup::List { id, repository, output } => {
             let server = repository.load()?;
