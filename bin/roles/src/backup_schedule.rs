@@ -14,7 +14,7 @@ use corten_base::{Clock, Tasks, Timestamp};
 use corten_client::Api;
 use futures::FutureExt;
 use kube::api::PostParams;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::LiveConfig;
 
@@ -23,7 +23,6 @@ const START_DELAY: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 /// Time by which other servers let the previous one go first.
 const HEAD_START: Duration = Duration::from_secs(5 * 60);
-const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 /// The file that every restic repository has.
 const REPOSITORY_CONFIG: &str = "config";
 
@@ -125,20 +124,17 @@ impl Schedule {
             .arg0("corten")
             .args(["backup", "create", "--scheduled", "--data-dir"])
             .arg(&self.live.started().paths().data_dir);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
         let mut child = command.spawn().context("cannot start a process")?;
-        let mut stderr = child.stderr.take().context("the process has no output")?;
-        let mut output = Vec::new();
-        (&mut stderr).take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
-        tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
+        let mut lines = BufReader::new(child.stdout.take().context("the process has no output")?).split(b'\n');
+        let mut last = Vec::new();
+        while let Some(line) = lines.next_segment().await? {
+            last = line;
+        }
         let status = child.wait().await?;
-        let output = String::from_utf8_lossy(&output);
-        let message = output.lines().rev().find_map(|line| line.strip_prefix("error: "));
-        ensure!(
-            status.success(),
-            "{:.2000}",
-            message.map_or_else(|| format!("its process ended with {status}"), str::to_owned)
-        );
+        // The last line is the outcome, unless the process was killed.
+        let error = serde_json::from_slice(&last).ok().and_then(|attempt: Attempt| attempt.error);
+        ensure!(status.success(), error.unwrap_or_else(|| format!("its process ended with {status}")));
         Ok(())
     }
 }
