@@ -23,6 +23,7 @@ const PORTABLE: &[&str] = &[
     "corten-pki",
     "corten-platform",
     "corten-release",
+    "corten-spec",
     "corten-typed",
     "corten-why",
 ];
