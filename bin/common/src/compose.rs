@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use async_trait::async_trait;
 use clap::Args;
 use corten_cli::build::{Dockerfile, Options, Progress, remote};
-use corten_cli::connection::{self, ClusterOptions};
+use corten_cli::connection::ClusterOptions;
 use corten_cli::{Machine, credentials};
 use corten_compose::{BuildRequest, Connection, Host, LocalImage, Registries, RemoteImages};
 use corten_distribution::ImageRef;
@@ -60,7 +60,7 @@ impl Command {
 pub async fn connect(cluster: &ClusterOptions, machine: &dyn Machine) -> anyhow::Result<Connection> {
     let connection = cluster.connect(machine).await?;
     Ok(Connection {
-        client: connection.client.clone(),
+        api: connection.clone().without_limits(),
         node: None,
         images: None,
         remote: Box::new(ClusterBuilder(connection)),
@@ -105,7 +105,7 @@ pub fn with_login(registries: corten_distribution::Registries, image: &ImageRef)
     }
 }
 
-struct ClusterBuilder(connection::Connection);
+struct ClusterBuilder(corten_client::Connection);
 
 #[async_trait(?Send)]
 impl RemoteImages for ClusterBuilder {

@@ -7,10 +7,12 @@
 //! - [`Recorder`]: event recorder.
 //! - [`discover`]: the resources that the server offers.
 //! - [`Candidate`]: lease-based leader election.
+//! - [`Connection`] and [`Wait`]: the client and the wait loop of the commands.
 //!
-//! Architecture invariant: nothing here polls; everything waits for a watch, a timer or a write.
+//! Architecture invariant: only [`Wait`] polls; everything else waits for a watch, a timer or a write.
 
 mod api;
+mod connection;
 mod definition;
 mod discovery;
 mod election;
@@ -31,13 +33,15 @@ mod store;
 #[cfg(test)]
 mod testing;
 mod trim;
+mod wait;
 mod writes;
 
 pub use api::{Api, Changes, changes};
+pub use connection::{Connection, Query};
 pub use definition::definition_states;
 pub use discovery::{Resource, discover};
 pub use election::Candidate;
-pub use error::error_message;
+pub use error::{RequestError, error_message, printable, status_code};
 pub use event_code::EventCode;
 pub use index::{Index, Selecting};
 pub use informer::{Informer, Informers};
@@ -49,4 +53,5 @@ pub use queue::{Next, Queue, queue_metrics, run_controller};
 pub use raw::{Events, events, metadata_events, namespaced_events, partial_events};
 pub use recorder::{Recorder, reference};
 pub use shrink::shrink_if_sparse;
+pub use wait::{Check, Wait};
 pub use writes::Writes;

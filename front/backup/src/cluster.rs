@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
@@ -11,8 +11,9 @@ use corten_admin_api::backups::{self, Record};
 use corten_api::Typed;
 use corten_api::api::core::v1::{ConfigMap, Pod};
 use corten_api::well_known::{TRANSFER_PATH, TRANSFER_PROTOCOL};
+use corten_client::{Check, Connection, RequestError, Wait, status_code};
 use corten_transfer::{Client, Layout};
-use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
+use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
 use kube::api::AttachParams;
 use parking_lot::{Mutex, MutexGuard};
@@ -38,7 +39,7 @@ pub struct Cluster {
     /// The name of this machine's node.
     pub(crate) node: String,
     layout: Layout,
-    client: kube::Client,
+    connection: Connection,
     tls_port: TlsPort,
     registry: OnceCell<kube::Client>,
     /// The resources of each API version.
@@ -73,8 +74,8 @@ impl Cluster {
     /// Uses the control socket of the server `node`.
     pub fn new(run_dir: &Path, node: String, layout: Layout, tls_port: TlsPort) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let client = runtime.block_on(async { corten_cli::control::client(run_dir) });
-        Ok(Self { node, layout, client, tls_port, registry: OnceCell::new(), discovery: Mutex::default(), runtime })
+        let connection = runtime.block_on(async { corten_cli::control::connect(run_dir).without_limits() });
+        Ok(Self { node, layout, connection, tls_port, registry: OnceCell::new(), discovery: Mutex::default(), runtime })
     }
 
     pub(crate) fn get(&self, path: &str) -> anyhow::Result<Option<Value>> {
@@ -163,32 +164,21 @@ impl Cluster {
         if node == self.node {
             return Ok(Client::local(self.layout.clone())?);
         }
-        let request = || {
-            let request = http::Request::post(format!("{NODES}/{node}/proxy{TRANSFER_PATH}"));
-            request.header(CONNECTION, "Upgrade").header(UPGRADE, TRANSFER_PROTOCOL).body(Vec::new().into())
+        let path = format!("{NODES}/{node}/proxy{TRANSFER_PATH}");
+        let upgrade = async |_| match self.connection.upgrade(&path, &[], TRANSFER_PROTOCOL).await {
+            Err(RequestError::Unexpected { code: StatusCode::NOT_FOUND, .. }) => {
+                bail!("it runs an earlier release: upgrade it")
+            }
+            // The node cannot authorize the request while it reconnects to a server.
+            Err(error @ RequestError::Unexpected { code: StatusCode::INTERNAL_SERVER_ERROR, .. }) => {
+                Ok(Check::Pending(error.into()))
+            }
+            result => Ok(Check::Done(result?)),
         };
         let (ours, theirs) = UnixStream::pair()?;
         let connect = async {
-            let start = Instant::now();
-            let response = loop {
-                let response = self.client.send(request()?).await?;
-                let code = response.status();
-                if code == StatusCode::SWITCHING_PROTOCOLS {
-                    break response;
-                }
-                let body = response.into_body().collect_bytes().await?;
-                let status: Value = serde_json::from_slice(&body).unwrap_or_default();
-                match Failure(&status).message() {
-                    Some(message) => bail!("{message}"),
-                    None if code == StatusCode::NOT_FOUND => bail!("it runs an earlier release: upgrade it"),
-                    // The node cannot authorize the request while it reconnects to a server.
-                    None if code == StatusCode::INTERNAL_SERVER_ERROR && start.elapsed() < RECONNECT_TIMEOUT => {
-                        tokio::time::sleep(Duration::from_millis(500)).await;
-                    }
-                    None => bail!("{:.200}", String::from_utf8_lossy(&body)),
-                }
-            };
-            let mut remote = hyper_util::rt::TokioIo::new(hyper::upgrade::on(response).await?);
+            let upgraded = Wait::new(RECONNECT_TIMEOUT, Duration::from_millis(500)).until(upgrade).await?;
+            let mut remote = hyper_util::rt::TokioIo::new(upgraded);
             theirs.set_nonblocking(true)?;
             let mut local = tokio::net::UnixStream::from_std(theirs)?;
             tokio::spawn(async move {
@@ -227,7 +217,7 @@ impl Cluster {
         timeout: Duration,
     ) -> anyhow::Result<()> {
         let run = async {
-            let pods = kube::Api::<Pod>::namespaced(self.client.clone(), namespace(pod));
+            let pods = kube::Api::<Pod>::namespaced(self.connection.client.clone(), namespace(pod));
             let options = AttachParams::default().container(container).stdout(false);
             let mut process = pods.exec(name(pod), command, &options).await?;
             let status = process.take_status().context("there is no status")?;
@@ -280,13 +270,7 @@ impl Cluster {
     fn send(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Value> {
         let request = http::Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
         let request = request.body(body.map(Value::to_string).unwrap_or_default().into_bytes())?;
-        self.wait(TIMEOUT, async {
-            match self.client.request_text(request).await {
-                Ok(text) => Ok(serde_json::from_str(&text)?),
-                Err(kube::Error::Api(status)) => Err(Refusal(status.code, status.message.clone()).into()),
-                Err(error) => Err(error.into()),
-            }
-        })
+        self.wait(TIMEOUT, async { Ok(self.connection.request(request).await?) })
     }
 
     fn wait<T>(&self, timeout: Duration, future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -298,20 +282,8 @@ impl Cluster {
 /// The characters that a path segment cannot have. The names of RBAC objects may have almost anything.
 const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
-/// A response with an error.
-#[derive(Debug)]
-struct Refusal(u16, String);
-
-impl std::fmt::Display for Refusal {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.1)
-    }
-}
-
-impl std::error::Error for Refusal {}
-
 pub(crate) fn has_code(error: &anyhow::Error, code: u16) -> bool {
-    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.0 == code)
+    status_code(error) == Some(code)
 }
 
 fn retry_conflicts<T>(attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {

@@ -1,11 +1,12 @@
 //! `corten volume move`.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use corten_api::well_known::MOVING_FROM_ANNOTATION;
 use corten_cli::{format_size, printable};
+use corten_client::{Check, Wait};
 use corten_transfer::{CHUNK_BYTES, Client, Item, Listed, Pass, Place, Usage};
 use serde_json::Value;
 
@@ -247,12 +248,12 @@ impl Mover<'_> {
         let is_in_place =
             |volume: &&Value| self.needs_copy(volume) && json::data_node(volume) == Some(name(self.target));
         self.restart(&self.volumes.iter().copied().filter(is_in_place).collect::<Vec<_>>())?;
-        let start = Instant::now();
+        let mut wait = Wait::new(STOP_TIMEOUT, Duration::from_millis(200));
         for copy in copies {
-            while copy.client.is_written(&copy.place)? {
-                ensure!(start.elapsed() < STOP_TIMEOUT, "a container on {} still uses {}", copy.node, copy.label);
-                std::thread::sleep(Duration::from_millis(200));
-            }
+            wait.until_blocking(|_| match copy.client.is_written(&copy.place)? {
+                true => Ok(Check::Pending(anyhow::anyhow!("a container on {} still uses {}", copy.node, copy.label))),
+                false => Ok(Check::Done(())),
+            })?;
         }
         for copy in copies {
             copy.send(destination).with_context(|| format!("cannot copy {}", copy.label))?;

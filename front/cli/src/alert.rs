@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use corten_admin_api::alerts::{self, Alert, Matcher, Overview, SilenceRequest, State, TargetStatus};
 use corten_admin_api::routes::ALERTS;
+use corten_client::Connection;
 
-use crate::connection::{ClusterOptions, Connection};
+use crate::connection::{ClusterOptions, resolve};
 use crate::{Machine, Output, printable};
 
 const NO_TARGET: &str = "alerts are off: set a target with `corten config set alert-url URL`";
@@ -97,7 +98,7 @@ impl Silence {
     async fn request(&self, connection: &Connection) -> anyhow::Result<SilenceRequest> {
         let mut subject = self.subject.clone().unwrap_or_default();
         if subject.contains('/') && subject != corten_why::Ref::cluster().to_string() {
-            let (resource, Some(name)) = connection.resolve(&subject).await? else { bail!("{subject:?} has no name") };
+            let (resource, Some(name)) = resolve(connection, &subject).await? else { bail!("{subject:?} has no name") };
             ensure!(resource.namespaced || self.namespace.is_none(), "{subject} has no namespace: omit -n");
             subject = format!("{}/{name}", resource.kind.to_lowercase());
         }

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use crate::{
-    Machine, alert, build, certificate, config, dashboard, explain_scheduling, history, registry, search_logs, token,
-    why,
+    Machine, alert, block_on, build, certificate, config, dashboard, explain_scheduling, history, registry,
+    search_logs, token, why,
 };
 
 #[derive(clap::Subcommand)]
@@ -74,12 +74,4 @@ impl Command {
             Self::Build(arguments) => block_on(Box::pin(arguments.run(machine))),
         }
     }
-}
-
-/// Runs a command without waiting for its background work, such as a write to a full pipe.
-pub(crate) fn block_on(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(command);
-    runtime.shutdown_background();
-    result
 }

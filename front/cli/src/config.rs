@@ -8,9 +8,10 @@ use anyhow::{Context, bail, ensure};
 use corten_admin_api::config::{Change, Changes, OptionValue, Report, ServerProgress, ServerState, Value};
 use corten_admin_api::files;
 use corten_admin_api::routes::CONFIG;
+use corten_client::{Check, Connection, Wait};
 use tokio::time::Instant;
 
-use crate::connection::{ClusterOptions, Connection};
+use crate::connection::ClusterOptions;
 use crate::{Machine, Output, printable};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -145,30 +146,31 @@ fn assignments(report: &Report, words: &[String]) -> anyhow::Result<Changes> {
 
 /// Waits until no server is updating.
 async fn wait(connection: &Connection, mut report: Report) -> anyhow::Result<Report> {
-    let (revision, mut last_progress, mut failure) = (report.revision, Instant::now(), None);
-    loop {
-        let has = |state| report.servers.iter().any(|server| server.state == state);
-        if !has(ServerState::Updating) && (!has(ServerState::Unreachable) || last_progress.elapsed() > UNREACHABLE_TIME)
-        {
-            return Ok(report);
-        }
-        if last_progress.elapsed() > STALL_TIMEOUT {
-            print_servers(&report.servers);
-            let error = failure.unwrap_or_else(|| anyhow::anyhow!("see `corten status`"));
-            return Err(error.context("the change is stored, but the servers have not confirmed it"));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, connection.get::<Report>(CONFIG.path())).await;
-        match response.context("the server did not respond").flatten() {
-            Ok(next) if next.revision >= revision => {
-                if next.servers != report.servers {
-                    last_progress = Instant::now();
-                }
-                (report, failure) = (next, None);
+    let (revision, mut is_first) = (report.revision, true);
+    let is_applied = async |mut stalled: Duration| {
+        let (mut failure, mut has_changed) = (None, false);
+        if !std::mem::take(&mut is_first) {
+            let started = Instant::now();
+            let response = tokio::time::timeout(REQUEST_TIMEOUT, connection.get::<Report>(CONFIG.path())).await;
+            stalled += started.elapsed();
+            match response.context("the server did not respond").and_then(|response| Ok(response?)) {
+                Ok(next) if next.revision >= revision => (has_changed, report) = (next.servers != report.servers, next),
+                other => failure = other.err(),
             }
-            other => failure = other.err(),
         }
-    }
+        let has = |state| report.servers.iter().any(|server| server.state == state);
+        let may_return = has(ServerState::Unreachable) && (has_changed || stalled <= UNREACHABLE_TIME);
+        Ok(match () {
+            () if !has(ServerState::Updating) && !may_return => Check::Done(()),
+            () if has_changed => Check::Progressed,
+            () => Check::Pending(failure.unwrap_or_else(|| anyhow::anyhow!("see `corten status`"))),
+        })
+    };
+    let result = Wait::new(STALL_TIMEOUT, POLL_INTERVAL).until(is_applied).await;
+    result
+        .inspect_err(|_| print_servers(&report.servers))
+        .context("the change is stored, but the servers have not confirmed it")?;
+    Ok(report)
 }
 
 fn print_table<'a>(options: impl Iterator<Item = &'a OptionValue>) {

@@ -5,9 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use corten_client::Connection;
 use corten_platform::connect_socket;
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
+
+use crate::block_on;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -18,16 +21,15 @@ pub fn socket(run_dir: &Path) -> PathBuf {
 }
 
 /// Makes requests from a command, with a timeout for all of them together.
-pub fn query<T>(run_dir: &Path, requests: impl AsyncFnOnce(&kube::Client) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        tokio::time::timeout(TIMEOUT, requests(&client(run_dir))).await.context("the request timed out")?
+pub fn query<T>(run_dir: &Path, requests: impl AsyncFnOnce(&Connection) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    block_on(async {
+        tokio::time::timeout(TIMEOUT, requests(&connect(run_dir))).await.context("the request timed out")?
     })
 }
 
-/// Creates a client that connects to the control socket in `run_dir`.
+/// Creates a client of the control socket in `run_dir`. Each request opens its own connection.
 #[must_use]
-pub fn client(run_dir: &Path) -> kube::Client {
+pub fn connect(run_dir: &Path) -> Connection {
     let path = socket(run_dir);
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let path = path.clone();
@@ -39,5 +41,5 @@ pub fn client(run_dir: &Path) -> kube::Client {
             sender.send_request(request).await.map_err(io::Error::other)
         }
     });
-    kube::Client::new(service, "default")
+    Connection::new(kube::Client::new(service, "default"), None)
 }

@@ -3,15 +3,16 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use corten_admin_api::routes::DASHBOARD;
 use corten_base::{Clock, Timestamp};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use corten_client::Connection;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
 use serde::Deserialize;
 
-use crate::connection::{ClusterOptions, Connection};
+use crate::connection::ClusterOptions;
 use crate::{Machine, Output, printable};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,8 +58,9 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
         if let Some(reason) = missing {
             bail!("{}", printable(reason.trim()));
         }
-        let code = connection.json_with_headers(Method::POST, DASHBOARD.path(), headers).await?;
-        Ok((server, serde_json::from_value(code).context("cannot decode the response")?))
+        let mut request = http::Request::post(DASHBOARD.path()).body(Vec::new())?;
+        *request.headers_mut() = headers;
+        Ok((server, connection.request(request).await?))
     })?;
     let url = format!("{}/ui/#code={}", server.trim_end_matches('/'), printable(&code));
     if arguments.output == Output::Json {

@@ -4,9 +4,8 @@
 
 use std::process::ExitCode;
 
-use crate::commands::block_on;
 use crate::containers::{Exec, Logs, Ps, Remove, Run, Stop};
-use crate::{Client, ClusterDirs, Machine};
+use crate::{Client, ClusterDirs, Machine, block_on};
 
 #[derive(clap::Subcommand)]
 #[expect(missing_docs, reason = "a comment would replace the help text of the program")]

@@ -62,10 +62,9 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
         for name in [namespace, pod] {
             ensure!(is_object_name(name), "{name:?} is not a valid name");
         }
-        let request = http::Request::get(format!("{SCHEDULING}/namespaces/{namespace}/pods/{pod}")).body(Vec::new())?;
-        match connection.client.request::<Value>(request).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok((namespace.to_owned(), None)),
-            response => Ok((namespace.to_owned(), Some(response.map_err(|error| connection.explain(error))?))),
+        match connection.get::<Value>(&format!("{SCHEDULING}/namespaces/{namespace}/pods/{pod}")).await {
+            Err(error) if error.code() == Some(404) => Ok((namespace.to_owned(), None)),
+            response => Ok((namespace.to_owned(), Some(response?))),
         }
     })?;
     let Some(document) = document else {

@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use corten_admin_api::problem::{Problem, Severity};
 use corten_admin_api::routes::WHY;
+use corten_client::{Connection, RequestError};
 use corten_why::{Finding, Item, Ref, Report};
 use serde::Serialize;
 
-use crate::{control, printable};
+use crate::{block_on, control, printable};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_LISTED: usize = 10;
@@ -20,11 +21,11 @@ pub struct Health(Report<String>);
 
 impl Health {
     /// Asks a server. A failure makes the health unknown.
-    pub async fn fetch(client: &kube::Client) -> Self {
+    pub async fn fetch(connection: &Connection) -> Self {
         let request = async {
-            let response = client.request(http::Request::get(WHY.path()).body(Vec::new())?);
-            match tokio::time::timeout(TIMEOUT, response).await.ok().context("it timed out")? {
-                Err(kube::Error::Api(status)) => bail!("{}", status.message),
+            match tokio::time::timeout(TIMEOUT, connection.get(WHY.path())).await.ok().context("it timed out")? {
+                // The report has no room for a hint.
+                Err(RequestError::Refused { message, .. }) => bail!("{message}"),
                 result => Ok(result?),
             }
         };
@@ -36,9 +37,8 @@ impl Health {
     }
 
     /// Asks the server on this machine.
-    pub fn fetch_local(run_dir: &Path) -> std::io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(runtime.block_on(async { Self::fetch(&control::client(run_dir)).await }))
+    pub fn fetch_local(run_dir: &Path) -> anyhow::Result<Self> {
+        block_on(async { Ok(Self::fetch(&control::connect(run_dir)).await) })
     }
 
     /// Returns the findings about machines and the cluster that are not among `known`. They are warnings, because an

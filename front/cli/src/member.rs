@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use corten_admin_api::members::MemberInfo;
 use corten_admin_api::routes::MEMBERS;
 use http::Method;
+use serde::de::IgnoredAny;
 
 use crate::connection::{ServerOptions, is_object_name};
 use crate::{Machine, Output, last_copies};
@@ -47,7 +48,7 @@ pub fn run(command: &Member, machine: &dyn Machine) -> anyhow::Result<()> {
 
 fn list(server: &ServerOptions, machine: &dyn Machine, output: Output) -> anyhow::Result<()> {
     let members: Vec<MemberInfo> =
-        server.run(machine, LIST_TIMEOUT, async |connection, _| connection.get(MEMBERS.path()).await)?;
+        server.run(machine, LIST_TIMEOUT, async |connection, _| Ok(connection.get(MEMBERS.path()).await?))?;
     if output == Output::Json {
         say!("{}", serde_json::to_string_pretty(&members)?);
         return Ok(());
@@ -68,8 +69,11 @@ fn remove(server: &ServerOptions, machine: &dyn Machine, name: &str) -> anyhow::
     ensure!(is_object_name(name), "{name:?} is not a server's name: see `corten member list`");
     let path = format!("{MEMBERS}/{name}");
     let warning = server.run(machine, REMOVE_TIMEOUT, async |connection, _| {
-        let warning = last_copies::warning(&connection.client, name).await;
-        connection.json(Method::DELETE, &path, &[]).await.with_context(|| format!("cannot remove {name}"))?;
+        let warning = last_copies::warning(connection, name).await;
+        connection
+            .json::<IgnoredAny>(Method::DELETE, &path, &[])
+            .await
+            .with_context(|| format!("cannot remove {name}"))?;
         Ok(warning)
     })?;
     say!("removed {name}");

@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use anyhow::{bail, ensure};
 use corten_admin_api::repositories::{Pruned, RepositoryUsage, Usage};
 use corten_admin_api::routes::REPOSITORIES;
+use corten_client::Query;
 use http::Method;
 use serde::Deserialize;
 
-use crate::connection::{ClusterOptions, Query};
+use crate::connection::ClusterOptions;
 use crate::{Machine, Output, format_size, printable};
 
 #[derive(clap::Args)]
@@ -52,8 +53,9 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
             ],
         ),
     };
-    let document =
-        arguments.cluster.run(machine, async |connection| connection.json(method, REPOSITORIES.path(), query).await)?;
+    let document: serde_json::Value = arguments
+        .cluster
+        .run(machine, async |connection| Ok(connection.json(method, REPOSITORIES.path(), query).await?))?;
     let server = printable(document["server"].as_str().unwrap_or_default());
     let is_text = arguments.output == Output::Text;
     if !is_text {

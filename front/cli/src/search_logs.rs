@@ -9,13 +9,14 @@ use corten_admin_api::routes::LOGS;
 use corten_api::selector::Labels;
 use corten_base::duration::{parse_lenient, parse_with_days};
 use corten_base::{Clock, Timestamp};
+use corten_client::Connection;
 use corten_log_query::{Decoder, Line, MAX_CONTEXT, MAX_LIMIT, Record, strip_colors};
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::Value;
 
-use crate::connection::{ClusterOptions, Connection, NamespaceOptions};
-use crate::{Machine, printable};
+use crate::connection::{ClusterOptions, NamespaceOptions, resolve};
+use crate::{Machine, block_on, printable};
 
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -102,14 +103,13 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
 pub(crate) fn tail(arguments: TailArguments, machine: &dyn Machine) -> anyhow::Result<()> {
     let TailArguments { object, text, namespaces, limit, common } = arguments;
     ensure!(!namespaces.all_namespaces, "an object is in one namespace\nhint: use -n, or `corten search-logs -A -f`");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
+    block_on(async {
         let connection = common.cluster.connect(machine).await?;
-        let (resource, name) = connection.resolve(&object).await?;
+        let (resource, name) = resolve(&connection, &object).await?;
         let name = name.with_context(|| format!("{object:?} has no name: write KIND/NAME, such as deployment/web"))?;
         let encoded: String = url::form_urlencoded::byte_serialize(name.as_bytes()).collect();
         let path = format!("{}/{encoded}", resource.path(namespaces.selected(&connection)));
-        let found = connection.json(Method::GET, &path, &[]).await?;
+        let found = connection.get(&path).await?;
         let (pod, selector) = if resource.group.is_empty() && resource.kind == "Pod" {
             (Some(name), None)
         } else {
@@ -156,7 +156,7 @@ async fn search(connection: &Connection, arguments: &Arguments, reports_truncati
         ("limit", limit.as_deref()),
         ("follow", arguments.follow.then_some("true")),
     ];
-    let mut body = connection.send(Method::GET, LOGS.path(), &query).await?;
+    let mut body = connection.stream(Method::GET, LOGS.path(), &query).await?.into_body();
     let (mut decoder, mut out) = (Decoder::default(), BufWriter::new(io::stdout()));
     let separator = (before.is_some() || after.is_some()).then(Separator::default);
     let mut printer = Printer { arguments, separator, reports_truncation, has_ended: false, has_failed: false };

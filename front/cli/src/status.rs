@@ -8,11 +8,11 @@ use corten_admin_api::problem::{CONDITION, NO_QUORUM, Problem, Severity};
 use corten_admin_api::routes::{PROBLEMS, SNAPSHOT_SCHEDULE};
 use corten_api::api::core::v1::{ConfigMap, Node, NodeCondition, Pod};
 use corten_api::well_known::VOLUME_NODE_LABEL;
-use corten_client::Api;
+use corten_client::{Api, Connection};
 use kube::api::ListParams;
 use serde::Serialize;
 
-use crate::connection::{Connection, Remote};
+use crate::connection::Remote;
 use crate::health::Health;
 use crate::{ClusterDirs, Output, printable};
 
@@ -76,10 +76,11 @@ struct NodeStatus {
 impl Status {
     /// Asks the process on this machine. `worker` is the name of its node if it is a worker, which sees only itself
     /// and its pods.
-    pub async fn fetch_local(&mut self, client: &kube::Client, worker: Option<&str>) -> anyhow::Result<()> {
-        self.problems = node_problems(client).await?;
+    pub async fn fetch_local(&mut self, connection: &Connection, worker: Option<&str>) -> anyhow::Result<()> {
+        let client = &connection.client;
+        self.problems = node_problems(connection).await?;
         if worker.is_none() {
-            add_snapshot_problem(client, &mut self.problems).await;
+            add_snapshot_problem(connection, &mut self.problems).await;
         }
         self.pods_unknown = lacks_quorum(&self.problems);
         if self.pods_unknown {
@@ -105,7 +106,7 @@ impl Status {
         if !pods_unknown {
             status.fetch_objects(&connection.client, None).await.map_err(|error| connection.explain(error))?;
         }
-        status.add_health(Health::fetch(&connection.client).await);
+        status.add_health(Health::fetch(connection).await);
         Ok(status)
     }
 
@@ -170,10 +171,10 @@ pub fn print_problem(problem: &Problem) {
 }
 
 /// Returns the problems of the node that responds.
-pub async fn node_problems(client: &kube::Client) -> anyhow::Result<Vec<Problem>> {
-    match client.request(http::Request::get(PROBLEMS.path()).body(Vec::new())?).await {
+pub async fn node_problems(connection: &Connection) -> anyhow::Result<Vec<Problem>> {
+    match connection.get(PROBLEMS.path()).await {
         // The process is still starting, or belongs to an earlier release.
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
+        Err(error) if error.code() == Some(404) => Ok(Vec::new()),
         response => Ok(response?),
     }
 }
@@ -182,7 +183,7 @@ pub async fn node_problems(client: &kube::Client) -> anyhow::Result<Vec<Problem>
 pub async fn cluster_problems(connection: &Connection) -> anyhow::Result<Vec<Problem>> {
     let mut problems: Vec<Problem> = connection.get(PROBLEMS.path()).await?;
     let listed = Problem::condition_message(&problems);
-    add_snapshot_problem(&connection.client, &mut problems).await;
+    add_snapshot_problem(connection, &mut problems).await;
     if lacks_quorum(&problems) {
         return Ok(problems);
     }
@@ -208,14 +209,17 @@ pub async fn cluster_problems(connection: &Connection) -> anyhow::Result<Vec<Pro
 }
 
 /// Returns why the last scheduled snapshot failed, if it did.
-pub async fn snapshot_error(client: &kube::Client) -> Option<String> {
-    let request = http::Request::get(SNAPSHOT_SCHEDULE.path()).body(Vec::new()).ok()?;
-    Some(client.request::<serde_json::Value>(request).await.ok()?["error"].as_str()?.to_owned())
+pub async fn snapshot_error(connection: &Connection) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    struct Schedule {
+        error: Option<String>,
+    }
+    connection.get::<Schedule>(SNAPSHOT_SCHEDULE.path()).await.ok()?.error
 }
 
 /// A server of an earlier release does not list it among its problems.
-async fn add_snapshot_problem(client: &kube::Client, problems: &mut Vec<Problem>) {
-    let problem = snapshot_error(client).await.as_deref().map(Problem::snapshot_failed);
+async fn add_snapshot_problem(connection: &Connection, problems: &mut Vec<Problem>) {
+    let problem = snapshot_error(connection).await.as_deref().map(Problem::snapshot_failed);
     problems.extend(problem.filter(|problem| !problems.contains(problem)));
 }
 

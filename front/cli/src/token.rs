@@ -8,13 +8,13 @@ use corten_admin_api::routes::CLUSTER_INFO;
 use corten_api::api::core::v1::Secret;
 use corten_api::bootstrap_token as format;
 use corten_base::{Clock, Random, Timestamp, duration};
-use corten_client::Api;
+use corten_client::{Api, Connection};
 use corten_join::{ClusterInfo, JoinToken, SERVER_JOIN_GROUP};
 use corten_pki::ClusterCa;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use serde::Serialize;
 
-use crate::connection::{Connection, ServerOptions};
+use crate::connection::ServerOptions;
 use crate::{Machine, Output};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,12 +108,11 @@ pub(crate) async fn issue(
     description: Option<&str>,
     for_servers: bool,
 ) -> anyhow::Result<(JoinToken, Option<Timestamp>)> {
-    let request = http::Request::get(CLUSTER_INFO.path()).body(Vec::new())?;
-    let info: ClusterInfo = match connection.client.request(request).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => {
+    let info: ClusterInfo = match connection.get(CLUSTER_INFO.path()).await {
+        Err(error) if error.code() == Some(404) => {
             bail!("the running process is of a release that does not accept workers: restart corten")
         }
-        response => response.map_err(|error| connection.explain(error))?,
+        response => response?,
     };
     let token = JoinToken::generate(&ClusterCa::parse(info.certificate_authority)?, &Random::system());
     // Rounded up, because the expiration is stored in whole seconds.
@@ -131,7 +130,8 @@ pub(crate) async fn issue(
 pub(crate) async fn withdraw(connection: &Connection, token: &JoinToken) -> anyhow::Result<()> {
     let name = token.secret(None, None, false).metadata.name.unwrap_or_default();
     let secrets = Api::<Secret>::namespaced(connection.client.clone(), format::NAMESPACE);
-    secrets.delete(&name, &DeleteParams::default()).await.map(drop).map_err(|error| connection.explain(error))
+    secrets.delete(&name, &DeleteParams::default()).await.map_err(|error| connection.explain(error))?;
+    Ok(())
 }
 
 async fn list(connection: &Connection, secrets: &Api<Secret>, output: Output) -> anyhow::Result<()> {

@@ -122,7 +122,7 @@ pub(crate) fn run(command: &Command, machine: &dyn Machine) -> anyhow::Result<Ex
         let external_url = cluster.external_url(machine);
         let outcome = cluster.run(machine, TIMEOUT, async |connection, url| {
             let url = external_url.as_deref().unwrap_or(url);
-            connection.post(USERS.path(), &Change { name: name.clone(), action: action(url) }).await
+            Ok(connection.post(USERS.path(), &Change { name: name.clone(), action: action(url) }).await?)
         })?;
         report(&outcome, &format!("{done} {name}"))
     };
@@ -175,7 +175,8 @@ fn make_output_private() -> std::io::Result<()> {
 }
 
 fn list(cluster: &ServerOptions, machine: &dyn Machine, output: Output) -> anyhow::Result<()> {
-    let users: Vec<User> = cluster.run(machine, TIMEOUT, async |connection, _| connection.get(USERS.path()).await)?;
+    let users: Vec<User> =
+        cluster.run(machine, TIMEOUT, async |connection, _| Ok(connection.get(USERS.path()).await?))?;
     if output == Output::Json {
         say!("{}", serde_json::to_string_pretty(&users)?);
         return Ok(());

@@ -5,10 +5,11 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use corten_admin_api::routes::WHY;
+use corten_client::Connection;
 use corten_why::{Finding, Item, Ref, Report, Severity, State};
 use http::Method;
 
-use crate::connection::{ClusterOptions, NamespaceOptions};
+use crate::connection::{ClusterOptions, NamespaceOptions, resolve};
 use crate::{Machine, Output, printable};
 
 const UNHEALTHY: u8 = 3;
@@ -42,16 +43,16 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
     let namespace = arguments.namespaces.namespace.as_deref();
-    let document = arguments.cluster.run(machine, async |connection| {
+    let document: serde_json::Value = arguments.cluster.run(machine, async |connection| {
         let object = match (&arguments.object, &arguments.name) {
             (None, _) => {
                 let query = [("namespace", namespace), ("deep", arguments.deep.then_some("true"))];
-                return connection.json(Method::GET, WHY.path(), &query).await;
+                return Ok(connection.json(Method::GET, WHY.path(), &query).await?);
             }
             (Some(kind), Some(name)) => format!("{kind}/{name}"),
             (Some(object), None) => object.clone(),
         };
-        let (resource, Some(name)) = connection.resolve(&object).await? else {
+        let (resource, Some(name)) = resolve(&connection, &object).await? else {
             bail!("{object:?} has no name: write {object}/NAME, or omit it to examine everything");
         };
         let namespace = arguments.namespaces.selected(&connection).filter(|_| resource.namespaced);
@@ -61,7 +62,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
         );
         let (group, plural) = (Some(resource.group.as_str()), Some(resource.plural.as_str()));
         let query = [("group", group), ("resource", plural), ("namespace", namespace), ("name", Some(&name))];
-        connection.json(Method::GET, WHY.path(), &query).await
+        Ok(connection.json(Method::GET, WHY.path(), &query).await?)
     })?;
     let report: Report<String> = serde_json::from_value(document.clone()).context("cannot decode the response")?;
     match arguments.output {
@@ -86,9 +87,8 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
 /// Prints a line for each finding that only `--deep` would add to a list.
 fn print_deep_summary(arguments: &Arguments, machine: &dyn Machine, listed: &Report<String>) {
     let query = [("namespace", arguments.namespaces.namespace.as_deref()), ("deep", Some("true"))];
-    let response =
-        arguments.cluster.run(machine, async |connection| connection.json(Method::GET, WHY.path(), &query).await);
-    let Ok(deep) = response.and_then(|document| Ok(serde_json::from_value::<Report<String>>(document)?)) else {
+    let fetch = async |connection: Connection| Ok(connection.json(Method::GET, WHY.path(), &query).await?);
+    let Ok(deep): anyhow::Result<Report<String>> = arguments.cluster.run(machine, fetch) else {
         return say!("Logs and settings could not be checked; --deep shows why.");
     };
     let mut shown: Vec<&Ref> =

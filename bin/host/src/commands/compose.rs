@@ -46,7 +46,8 @@ impl Host for ComposeHost<'_> {
         let is_here = |node: &Node| {
             node.status.iter().flat_map(|status| &status.node_info).any(|info| info.boot_id == boot_id.trim())
         };
-        let nodes = Api::<Node>::all(connection.client.clone()).list(&ListParams::default()).await.unwrap_or_default();
+        let nodes =
+            Api::<Node>::all(connection.api.client.clone()).list(&ListParams::default()).await.unwrap_or_default();
         let names: Vec<String> = nodes.into_iter().filter(is_here).filter_map(|node| node.metadata.name).collect();
         let settings = self.settings().filter(|settings| names.contains(&settings.node.name));
         let node = settings.as_ref().map(|settings| settings.node.name.clone()).or(names.into_iter().next());

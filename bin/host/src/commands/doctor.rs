@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 
 use corten_admin_api::problem::{Problem, Severity};
-use corten_cli::connection::{Connection, Remote};
+use corten_cli::connection::Remote;
 use corten_cli::health::Health;
 use corten_cli::status::{cluster_problems, node_problems, print_problem};
 use corten_cli::{DataDir, Output, control};
+use corten_client::Connection;
 use corten_config::{Configuration, Settings, Values};
 
 use crate::layers::Layers;
@@ -66,7 +67,7 @@ fn remote(Arguments { flags, context, .. }: &Arguments) -> anyhow::Result<Option
 }
 
 async fn check_remotely(connection: &Connection) -> anyhow::Result<(Vec<Problem>, Option<Health>)> {
-    Ok((cluster_problems(connection).await?, Some(Health::fetch(&connection.client).await)))
+    Ok((cluster_problems(connection).await?, Some(Health::fetch(connection).await)))
 }
 
 fn check_this_machine(flags: &Values) -> anyhow::Result<(Vec<Problem>, Option<Health>)> {

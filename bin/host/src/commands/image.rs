@@ -236,7 +236,7 @@ fn workloads(data_dir: &Path, store: &ImageStore) -> anyhow::Result<ImageUsers> 
     let Some(settings) = Settings::load(data_dir)? else { return Ok(ImageUsers::new()) };
     ensure!(crate::instance::find(&settings.paths.run_dir)?.is_some(), "the cluster is not running");
     let images: Vec<_> = store.catalog().image_keys()?.into_values().filter(|image| image.is_local).collect();
-    control::query(&settings.paths.run_dir, async |client| Ok(image_users::find(client, &images).await?))
+    control::query(&settings.paths.run_dir, async |it| Ok(image_users::find(&it.client, &images).await?))
 }
 
 fn used_images(data_dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {

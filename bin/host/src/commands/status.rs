@@ -54,7 +54,7 @@ fn local(dirs: &ClusterDirs) -> anyhow::Result<Report> {
     status.api_server = saved.as_ref().map(|saved| saved.node.url());
     status.kubeconfig = saved.as_ref().and_then(Settings::admin_kubeconfig).map(|path| path.display().to_string());
     let worker = saved.filter(|saved| saved.node.is_worker()).map(|saved| saved.node.name);
-    control::query(&run_dir, async |client| status.fetch_local(client, worker.as_deref()).await)
+    control::query(&run_dir, async |connection| status.fetch_local(connection, worker.as_deref()).await)
         .with_context(|| format!("process {} is running, but the API request failed", running.pid))?;
     if worker.is_none() {
         status.add_health(Health::fetch_local(&run_dir)?);

@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use corten_admin_api::routes::ROTATE_KEY;
 use corten_base::Clock;
-use corten_cli::{Output, control};
+use corten_cli::{Output, block_on, control};
 use corten_store::offline::{self, Report};
 use corten_store::{Damage, OpenError};
 use serde::Serialize;
+use serde::de::IgnoredAny;
 
 use super::snapshot::server_dir::{ServerArguments, ServerDir, State};
 use crate::instance::DataLock;
@@ -120,17 +121,16 @@ fn rotate_key(server: &ServerDir) -> anyhow::Result<()> {
     let State::Running(run_dir) = server.state()? else {
         bail!("the server is not running: start it with `corten up`")
     };
-    let request = http::Request::post(ROTATE_KEY.path()).body(Vec::new())?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let response = runtime.block_on(async {
-        tokio::time::timeout(ROTATION_TIMEOUT, control::client(&run_dir).request::<serde_json::Value>(request)).await
+    let response = block_on(async {
+        let connection = control::connect(&run_dir).without_limits();
+        let request = connection.json::<IgnoredAny>(http::Method::POST, ROTATE_KEY.path(), &[]);
+        tokio::time::timeout(ROTATION_TIMEOUT, request).await.context("the request timed out")
     });
-    match response.context("the request timed out")? {
+    match response? {
         Ok(_) => {}
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => {
+        Err(error) if matches!(error.code(), Some(404 | 405)) => {
             bail!("the running process is of a release without encryption: restart corten")
         }
-        Err(kube::Error::Api(status)) => bail!("cannot rotate the key: {}", status.message),
         Err(error) => return Err(error).context("cannot rotate the key"),
     }
     if server.uses_etcd() {

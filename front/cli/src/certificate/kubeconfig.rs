@@ -7,14 +7,14 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use corten_admin_api::routes::CLUSTER_INFO;
+use corten_client::Connection;
 use corten_join::ClusterInfo;
 use corten_pki::ClusterCa;
 use kube::config::Kubeconfig;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-use crate::connection::Connection;
-use crate::{kubeconfig, text_file, transport};
+use crate::{block_on, kubeconfig, text_file, transport};
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -45,8 +45,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let mut anonymous = kube::Config::new(server.with_context(|| format!("the server {url:?} is not an HTTPS URL"))?);
     anonymous.proxy_url = kubeconfig::proxy_url(cluster)?;
 
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ca = runtime.block_on(download_ca(anonymous, &arguments.fingerprint))?;
+    let ca = block_on(download_ca(anonymous, &arguments.fingerprint))?;
     // Only this value changes, so comments and unknown fields stay.
     let updated = replace_value(&text, old, &STANDARD.encode(ca.pem()));
     let saved = fs::canonicalize(&path).and_then(|file| corten_base::write_atomic(&file, updated.as_bytes(), 0o600));
@@ -63,8 +62,8 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
 async fn download_ca(mut config: kube::Config, fingerprint: &str) -> anyhow::Result<ClusterCa> {
     let url = config.cluster_url.clone();
     let download = async |config: &kube::Config| {
-        let connection = Connection { client: transport::client(config)?, server: Some(url.clone()) };
-        connection.get::<ClusterInfo>(CLUSTER_INFO.path()).await
+        let connection = Connection::new(transport::client(config)?, Some(url.clone()));
+        anyhow::Ok(connection.get::<ClusterInfo>(CLUSTER_INFO.path()).await?)
     };
     config.tls_server_name = Some("kubernetes".to_owned());
     config.root_cert = Some(Vec::new());

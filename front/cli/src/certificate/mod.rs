@@ -45,5 +45,5 @@ pub(crate) fn run(command: &Certificate, machine: &dyn Machine) -> anyhow::Resul
 
 /// Connects anew each time, because the server restarts and its kubeconfig changes.
 fn progress(server: &ServerOptions, machine: &dyn Machine) -> anyhow::Result<Progress> {
-    server.run(machine, REQUEST_TIMEOUT, async |connection, _| connection.get(CA_ROTATION.path()).await)
+    server.run(machine, REQUEST_TIMEOUT, async |connection, _| Ok(connection.get(CA_ROTATION.path()).await?))
 }

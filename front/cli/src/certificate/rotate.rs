@@ -1,17 +1,17 @@
 //! `corten certificate rotate-ca`. The cluster holds all state, so the command can be interrupted and repeated.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{anyhow, ensure};
 use corten_admin_api::ca_rotation::{Advance, Dependent, Hold, Progress, Stage};
 use corten_admin_api::routes::CA_ROTATION;
+use corten_client::{Check, Wait};
 
 use super::{REQUEST_TIMEOUT, progress, report};
 use crate::connection::ServerOptions;
 use crate::token::parse_ttl;
 use crate::{Machine, confirm};
 
-/// A watch would not outlast the restarts of the server.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
@@ -73,47 +73,45 @@ impl Arguments {
         let pauses = self.pauses_in(position.stage);
         let observes = position.stage == Stage::Renew && !self.force && !pauses;
         let observation = if observes { self.observe } else { Duration::ZERO };
-        let started = Instant::now();
         let mut named = Vec::new();
-        let mut response = Ok(first);
-        loop {
-            let is_late = started.elapsed() > self.timeout.max(observation);
-            let current = match response {
-                Ok(current) if current.position != position => return Ok(Some(current)),
+        let mut response = Some(Ok(first));
+        // The check applies the timeout itself, because with --force it then continues.
+        Wait::new(Duration::MAX, POLL_INTERVAL).until_blocking(|elapsed| {
+            let is_late = elapsed > self.timeout.max(observation);
+            let mut current = match response.take().unwrap_or_else(|| progress(&self.server, machine)) {
+                Ok(current) if current.position != position => return Ok(Check::Done(Some(current))),
+                Ok(current) => current,
                 Err(error) if is_late => {
-                    return Err(error).context("the rotation is unfinished: repeat the command on a server");
+                    return Err(error.context("the rotation is unfinished: repeat the command on a server"));
                 }
-                response => response.ok(),
+                Err(error) => return Ok(Check::Pending(error)),
             };
             let holds = |dependent: &Dependent| match dependent.hold {
                 Hold::Required => true,
                 Hold::Following => !(self.force && is_late),
                 Hold::Optional => !(self.force || pauses),
             };
-            match current {
-                Some(current) if !current.dependents.iter().any(holds) && started.elapsed() >= observation => {
-                    if pauses {
-                        report::dependents("The next stage waits for:", &current.dependents);
-                        return Ok(None);
-                    }
-                    report::dependents("Leaving behind:", &current.dependents);
-                    response = self.advance(&current, machine);
-                    if response.is_err() {
-                        std::thread::sleep(POLL_INTERVAL);
-                    }
-                    continue;
+            let error = stopped(&current);
+            if !current.dependents.iter().any(holds) && elapsed >= observation {
+                if pauses {
+                    report::dependents("The next stage waits for:", &current.dependents);
+                    return Ok(Check::Done(None));
                 }
-                Some(current) if is_late => return give_up(&current),
-                Some(mut current) if !self.force && !pauses => {
-                    current.dependents.retain(|found| found.hold == Hold::Optional && !named.contains(&found.name));
-                    report::dependents("Waiting for:", &current.dependents);
-                    named.extend(current.dependents.into_iter().map(|found| found.name));
+                report::dependents("Leaving behind:", &current.dependents);
+                match self.advance(&current, machine) {
+                    Ok(next) if next.position != position => return Ok(Check::Done(Some(next))),
+                    other => response = Some(other),
                 }
-                _ => {}
+            } else if is_late {
+                report::dependents("Not ready:", &current.dependents);
+                return Err(error);
+            } else if !self.force && !pauses {
+                current.dependents.retain(|found| found.hold == Hold::Optional && !named.contains(&found.name));
+                report::dependents("Waiting for:", &current.dependents);
+                named.extend(current.dependents.into_iter().map(|found| found.name));
             }
-            std::thread::sleep(POLL_INTERVAL);
-            response = progress(&self.server, machine);
-        }
+            Ok(Check::Pending(error))
+        })
     }
 
     /// A rotation that is already beyond `--until` does not advance either.
@@ -124,15 +122,15 @@ impl Arguments {
 
     fn advance(&self, current: &Progress, machine: &dyn Machine) -> anyhow::Result<Progress> {
         let request = Advance { from: current.position, force: self.force };
-        self.server
-            .run(machine, REQUEST_TIMEOUT, async |connection, _| connection.post(CA_ROTATION.path(), &request).await)
+        self.server.run(machine, REQUEST_TIMEOUT, async |connection, _| {
+            Ok(connection.post(CA_ROTATION.path(), &request).await?)
+        })
     }
 }
 
-fn give_up<T>(current: &Progress) -> anyhow::Result<T> {
-    report::dependents("Not ready:", &current.dependents);
+fn stopped(current: &Progress) -> anyhow::Error {
     let can_force = current.dependents.iter().all(|dependent| dependent.hold != Hold::Required);
-    bail!(
+    anyhow!(
         "the rotation stopped in the stage {}, and the old keys are still accepted\nhint: resolve the above and repeat \
          the command{}",
         current.position.stage,

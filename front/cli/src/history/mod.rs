@@ -8,10 +8,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 use corten_admin_api::routes::HISTORY;
+use corten_client::Connection;
 use http::Method;
 use serde_json::Value;
 
-use crate::connection::{ClusterOptions, Connection, NamespaceOptions};
+use crate::connection::{ClusterOptions, NamespaceOptions, resolve};
 use crate::{Machine, Output, printable};
 use render::Style;
 
@@ -70,7 +71,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
 /// Returns a page, and the namespace that it is limited to.
 async fn fetch(arguments: &Arguments, connection: &Connection) -> anyhow::Result<(Value, Option<String>)> {
     let (resource, name) = match &arguments.object {
-        Some(object) => connection.resolve(object).await.map(|(resource, name)| (Some(resource), name))?,
+        Some(object) => resolve(connection, object).await.map(|(resource, name)| (Some(resource), name))?,
         None => (None, None),
     };
     let is_namespaced = resource.as_ref().is_none_or(|resource| resource.namespaced);

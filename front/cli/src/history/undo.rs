@@ -43,7 +43,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
     let path = format!("{HISTORY}/{revision}/undo");
     arguments.cluster.run(machine, async |connection| {
         let empty_volumes = ("emptyVolumes", arguments.empty_volumes.then_some("true"));
-        let preview = connection.json(Method::POST, &path, &[("dryRun", Some("true")), empty_volumes]).await?;
+        let preview: Value = connection.json(Method::POST, &path, &[("dryRun", Some("true")), empty_volumes]).await?;
         let object = render::object(&preview["object"], true);
         let is_empty = preview["operation"] == "update" && preview["changes"][0].is_null();
         let (verb, done) = match preview["operation"].as_str() {
@@ -77,7 +77,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
             ("force", arguments.force.then_some("true")),
             empty_volumes,
         ];
-        let result = connection.json(Method::POST, &path, &query).await?;
+        let result: Value = connection.json(Method::POST, &path, &query).await?;
         let is_complete = contents::is_complete(&result);
         if is_json {
             say!("{}", render::json(&result)?);

@@ -18,7 +18,7 @@ use corten_oidc::Claims;
 use serde_json::json;
 
 use crate::connection::parse_namespace;
-use crate::printable;
+use crate::{block_on, printable};
 use cache::Cache;
 use kubeconfig::{Entry, KubeconfigFile};
 use server::Server;
@@ -84,14 +84,13 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if arguments.logout {
         let existed = Cache::lock(&arguments.server)?.remove()?;
         say!("{} {}.", if existed { "Deleted the tokens for" } else { "You were not signed in to" }, arguments.server);
     } else if arguments.exec_credential {
-        runtime.block_on(print_credential(arguments))?;
+        block_on(print_credential(arguments))?;
     } else {
-        runtime.block_on(login(arguments))?;
+        block_on(login(arguments))?;
     }
     Ok(ExitCode::SUCCESS)
 }

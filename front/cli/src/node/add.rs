@@ -11,7 +11,7 @@ use corten_release::{CHECKSUMS, KEY_FILE, Keys, MANIFEST, SIGNATURE};
 
 use crate::connection::ServerOptions;
 use crate::upgrade::source::{LocalFile, Release};
-use crate::{Machine, printable, token};
+use crate::{Machine, block_on, printable, token};
 
 const INSTALL_SCRIPT: &str = include_str!("../../../../install.sh");
 /// The commands have no line break, backslash or `!`, so that every login shell passes them on unchanged.
@@ -70,8 +70,7 @@ pub(super) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
     ensure!(key.is_some() || arguments.release.is_none(), "name the publisher's public key with --key FILE");
     let url = cluster.run(machine, REQUEST_TIMEOUT, async |_, url| Ok(url.to_owned()))?;
     let remote = arguments.probe()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut files = runtime.block_on(Box::pin(arguments.program_files(&remote, key.as_deref())))?;
+    let mut files = block_on(Box::pin(arguments.program_files(&remote, key.as_deref())))?;
     let script = arguments.script(arguments.join.as_ref().unwrap_or(&url), key.is_some());
     files.extend(key.map(|key| ("key.pem".to_owned(), Entry::Bytes(key))));
 

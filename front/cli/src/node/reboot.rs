@@ -1,11 +1,13 @@
 //! `corten node reboot`. The servers do the work, so the command may run on a node that reboots.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use corten_admin_api::reboots::{Reboots, Request, Step};
 use corten_admin_api::routes::REBOOTS;
+use corten_client::{Check, Wait};
 use http::Method;
+use serde::de::IgnoredAny;
 
 use crate::connection::ServerOptions;
 use crate::token::parse_ttl;
@@ -42,34 +44,34 @@ pub(crate) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<()> {
     let Arguments { names, timeout, force, cluster, .. } = arguments;
-    let get = || cluster.run(machine, REQUEST_TIMEOUT, async |connection, _| connection.get(REBOOTS.path()).await);
+    let get =
+        || cluster.run(machine, REQUEST_TIMEOUT, async |connection, _| Ok(connection.get(REBOOTS.path()).await?));
     if arguments.cancel {
-        cluster.run(machine, REQUEST_TIMEOUT, async |it, _| it.json(Method::DELETE, REBOOTS.path(), &[]).await)?;
+        let _: IgnoredAny = cluster
+            .run(machine, REQUEST_TIMEOUT, async |it, _| Ok(it.json(Method::DELETE, REBOOTS.path(), &[]).await?))?;
         say!("Cancelled. A reboot that has begun continues.");
         return Ok(());
     }
-    let mut reboots: Reboots = if arguments.status {
+    let first: Reboots = if arguments.status {
         get()?
     } else {
         let request = Request { nodes: names.clone(), timeout_seconds: timeout.as_secs(), force: *force };
         let started: Reboots =
-            cluster.run(machine, REQUEST_TIMEOUT, async |it, _| it.post(REBOOTS.path(), &request).await)?;
+            cluster.run(machine, REQUEST_TIMEOUT, async |it, _| Ok(it.post(REBOOTS.path(), &request).await?))?;
         say!("Rebooting {}. This continues without the command.", printable(&started.remaining.join(", ")));
         started
     };
-    let mut printed = None;
-    let mut responded = Instant::now();
-    while reboots.is_active() {
-        if let Some(line) = describe(&reboots).filter(|line| Some(line) != printed.as_ref()) {
-            say!("  {}", printable(printed.insert(line)));
+    let (mut first, mut printed) = (Some(first), None);
+    let reboots = Wait::new(*timeout, POLL_INTERVAL).until_blocking(|_| match first.take().map_or_else(get, Ok) {
+        Ok(reboots) if reboots.is_active() => {
+            if let Some(line) = describe(&reboots).filter(|line| Some(line) != printed.as_ref()) {
+                say!("  {}", printable(printed.insert(line)));
+            }
+            Ok(Check::Progressed)
         }
-        std::thread::sleep(POLL_INTERVAL);
-        match get() {
-            Ok(current) => (reboots, responded) = (current, Instant::now()),
-            Err(error) if responded.elapsed() > *timeout => bail!("{error:#}\nhint: see `corten node reboot --status`"),
-            Err(_) => {}
-        }
-    }
+        Ok(reboots) => Ok(Check::Done(reboots)),
+        Err(error) => Ok(Check::Pending(anyhow!("{error:#}\nhint: see `corten node reboot --status`"))),
+    })?;
     match &reboots.done[..] {
         [] => say!("No node has been rebooted."),
         done => say!("Rebooted {}.", printable(&done.join(", "))),

@@ -26,7 +26,7 @@ pub(super) fn run(arguments: Arguments, machine: &dyn Machine) -> anyhow::Result
     let Arguments { name, keep_tokens, force, cluster } = arguments;
     let removal = NodeRemoval { name, force, keep_tokens };
     cluster.run(machine, user::TIMEOUT, async |connection, _| {
-        let warning = last_copies::warning(&connection.client, &removal.name).await;
+        let warning = last_copies::warning(connection, &removal.name).await;
         let outcome = connection.post(REMOVE_NODE.path(), &removal).await?;
         let code = user::report(&outcome, &format!("removed {}", removal.name))?;
         if let Some(warning) = warning {

@@ -5,18 +5,18 @@ pub(crate) mod source;
 
 use std::io::Read;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use corten_admin_api::routes::UPGRADE;
 use corten_admin_api::upgrades::{FILES, PART_BYTES, Progress, Proposal, Request, State};
+use corten_client::{Check, Connection, Wait};
 use corten_release::Artifact;
 
-use crate::connection::{ClusterOptions, Connection};
+use crate::connection::ClusterOptions;
 use crate::{Machine, Output, printable};
 use source::Release;
 
-/// A watch would not outlast the restarts of the servers.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Long enough for a node that has just stopped to count as offline.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(75);
@@ -117,17 +117,17 @@ impl Arguments {
 
     /// Waits for the checks of all nodes that are online.
     async fn check(&self, connection: &Connection, id: u64) -> anyhow::Result<Proposal> {
-        let started = Instant::now();
-        let proposal = loop {
+        let has_all_checks = async |_| {
             let proposal = connection.get::<Progress>(UPGRADE.path()).await?.proposal.filter(|found| found.id == id);
             let proposal = proposal.context("someone has proposed another release in the meantime")?;
-            if proposal.waiting.is_empty() {
-                break proposal;
-            }
-            let waiting = proposal.waiting.join(", ");
-            ensure!(started.elapsed() < CHECK_TIMEOUT, "no response from {}: see the log there", printable(&waiting));
-            tokio::time::sleep(POLL_INTERVAL).await;
+            Ok(match &proposal.waiting[..] {
+                [] => Check::Done(proposal),
+                nodes => {
+                    Check::Pending(anyhow!("no response from {}: see the log there", printable(&nodes.join(", "))))
+                }
+            })
         };
+        let proposal = Wait::new(CHECK_TIMEOUT, POLL_INTERVAL).until(has_all_checks).await?;
         ensure!(proposal.refusals.is_empty(), "the upgrade is refused:{}", report::lines(&proposal.refusals));
         if !proposal.faults.is_empty() {
             let faults = report::lines(&proposal.faults);
@@ -140,54 +140,51 @@ impl Arguments {
 
     /// Prints the changes until the upgrade has settled.
     async fn follow(&self, connection: Connection, first: Progress, machine: &dyn Machine) -> anyhow::Result<()> {
-        let mut connection = Some(connection);
+        let (mut connection, mut first) = (Some(connection), Some(first));
+        let mut fetch = async || {
+            // After a failure, it connects again, and may choose another server.
+            let current = match connection.take() {
+                Some(current) => current,
+                None => self.cluster.connect(machine).await?,
+            };
+            let progress = current.get(UPGRADE.path()).await?;
+            connection = Some(current);
+            anyhow::Ok(progress)
+        };
         let mut changes = report::Changes::default();
-        let mut changed = Instant::now();
-        let mut response = Ok(first);
-        loop {
-            match response {
-                Ok(Progress { upgrade: None, .. }) => bail!("the cluster has been restored, and knows of no upgrade"),
-                Ok(Progress { upgrade: Some(upgrade), .. }) => {
-                    if changes.print(&upgrade) {
-                        changed = Instant::now();
-                    }
-                    let cause = printable(upgrade.cause.as_deref().unwrap_or("a node does not report"));
-                    match upgrade.state {
-                        State::Stopped => bail!("the upgrade has stopped: {cause}\nhint: {}", report::STOPPED_HINT),
-                        state if state.is_settled() => {
-                            report::summary(&upgrade);
-                            return Ok(());
-                        }
-                        _ => ensure!(changed.elapsed() < STALL_TIMEOUT, "still waiting: {cause}\nhint: {STATUS_HINT}"),
-                    }
-                }
-                Err(error) if changed.elapsed() >= STALL_TIMEOUT => bail!("{error:#}\nhint: {STATUS_HINT}"),
-                Err(_) => connection = None,
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-            response = async {
-                let connection = match &mut connection {
-                    Some(connection) => connection,
-                    none => none.insert(self.cluster.connect(machine).await?),
-                };
-                connection.get(UPGRADE.path()).await
-            }
-            .await;
-        }
+        let has_settled = async |_| {
+            let response = if let Some(first) = first.take() { Ok(first) } else { fetch().await };
+            let upgrade = match response {
+                Ok(progress) => progress.upgrade.context("the cluster has been restored, and knows of no upgrade")?,
+                Err(error) => return Ok(Check::Pending(anyhow!("{error:#}\nhint: {STATUS_HINT}"))),
+            };
+            let has_changed = changes.print(&upgrade);
+            let cause = printable(upgrade.cause.as_deref().unwrap_or("a node does not report"));
+            Ok(match upgrade.state {
+                State::Stopped => bail!("the upgrade has stopped: {cause}\nhint: {}", report::STOPPED_HINT),
+                state if state.is_settled() => Check::Done(upgrade),
+                _ if has_changed => Check::Progressed,
+                _ => Check::Pending(anyhow!("still waiting: {cause}\nhint: {STATUS_HINT}")),
+            })
+        };
+        report::summary(&Wait::new(STALL_TIMEOUT, POLL_INTERVAL).until(has_settled).await?);
+        Ok(())
     }
 }
 
 const STATUS_HINT: &str = "the cluster continues by itself; see `corten upgrade status`";
 
 async fn post(connection: &Connection, request: &Request) -> anyhow::Result<Progress> {
-    connection.post(UPGRADE.path(), request).await
+    Ok(connection.post(UPGRADE.path(), request).await?)
 }
 
 async fn upload(connection: &Connection, artifact: &Artifact, mut file: impl Read) -> anyhow::Result<()> {
     for offset in (0..artifact.content.size).step_by(PART_BYTES) {
         let mut part = Vec::with_capacity(PART_BYTES);
         file.by_ref().take(PART_BYTES as u64).read_to_end(&mut part)?;
-        connection.put(&format!("{UPGRADE}/{FILES}/{}?offset={offset}", artifact.content.sha256), part).await?;
+        let path = format!("{UPGRADE}/{FILES}/{}?offset={offset}", artifact.content.sha256);
+        let request = http::Request::put(path).header(http::header::CONTENT_TYPE, "application/octet-stream");
+        connection.bytes(request.body(part)?).await?;
     }
     Ok(())
 }

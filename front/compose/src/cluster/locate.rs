@@ -1,9 +1,10 @@
 //! Finds the namespace of a project.
 
 use anyhow::ensure;
+use corten_client::{Connection, status_code};
 use serde_json::Value;
 
-use super::{Cluster, EXPIRY, Kind, status_code};
+use super::{Cluster, EXPIRY, Kind};
 use crate::translate::{Scope, names};
 
 /// The namespace of a context that names none.
@@ -12,8 +13,8 @@ const DEFAULT_NAMESPACE: &str = "default";
 impl Cluster {
     /// Returns the project in `namespace`, or else in the one named after it. It is in that of the kubeconfig's context
     /// instead if the user may not read its own, or if it exists only there.
-    pub(crate) async fn locate(client: &kube::Client, project: &str, namespace: Option<&str>) -> anyhow::Result<Self> {
-        let within = |namespace: Option<&str>| Self::new(client.clone(), Scope::new(project, namespace));
+    pub(crate) async fn locate(api: &Connection, project: &str, namespace: Option<&str>) -> anyhow::Result<Self> {
+        let within = |namespace: Option<&str>| Self::new(api.clone(), Scope::new(project, namespace));
         if let Some(name) = namespace {
             ensure!(
                 names::dns_label(name) == name,
@@ -22,7 +23,7 @@ impl Cluster {
             return Ok(within(namespace));
         }
         let own = within(None);
-        let shared = within(Some(client.default_namespace()));
+        let shared = within(Some(api.client.default_namespace()));
         if own.namespace == shared.namespace {
             return Ok(own);
         }

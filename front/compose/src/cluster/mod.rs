@@ -11,11 +11,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use corten_admin_api::routes::REPOSITORIES;
+use corten_client::{Connection, RequestError};
 use futures::{StreamExt, TryStreamExt};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::Request;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
@@ -35,7 +37,7 @@ pub(crate) const EXPIRY: &str = "compose-expiry";
 
 #[derive(Clone)]
 pub(crate) struct Cluster {
-    pub(crate) client: kube::Client,
+    pub(crate) api: Connection,
     pub(crate) namespace: String,
     /// Value of the project label.
     pub(crate) project: String,
@@ -46,9 +48,9 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(client: kube::Client, scope: Scope) -> Self {
+    pub(crate) fn new(api: Connection, scope: Scope) -> Self {
         Self {
-            client,
+            api,
             namespace: scope.namespace.clone(),
             project: scope.project.clone(),
             scope,
@@ -103,7 +105,7 @@ impl Cluster {
     }
 
     pub(crate) async fn get(&self, kind: Kind, name: &str) -> anyhow::Result<Option<Value>> {
-        let response = self.client.request(self.request(kind).get(name, &kube::api::GetParams::default())?).await;
+        let response = self.api.request(self.request(kind).get(name, &kube::api::GetParams::default())?).await;
         optional(response).with_context(|| format!("cannot read {} {name}", kind.name()))
     }
 
@@ -123,12 +125,7 @@ impl Cluster {
         params: &ListParams,
     ) -> anyhow::Result<(Vec<Value>, String)> {
         let request = Request::new(kind.path(namespace)).list(params)?;
-        let list: Value = self
-            .client
-            .request(request)
-            .await
-            .map_err(explain)
-            .with_context(|| format!("cannot list {}", kind.plural()))?;
+        let list: Value = self.api.request(request).await.with_context(|| format!("cannot list {}", kind.plural()))?;
         let mut objects = items(&list["items"]).to_vec();
         for object in &mut objects {
             object["apiVersion"] = kind.api_version().into();
@@ -139,16 +136,17 @@ impl Cluster {
 
     /// Returns an object in the namespace that matches, of any owner and of any kind that the server stores.
     pub(crate) async fn find_any(&self, matches: impl Fn(&Value) -> bool) -> anyhow::Result<Option<Value>> {
-        let groups = self.read("/apis").await?;
+        let groups = self.read::<Value>("/apis").await?;
         let versions = items(&groups["groups"]).iter().map(|group| text(&group["preferredVersion"]["groupVersion"]));
         for root in ["/api/v1".to_owned()].into_iter().chain(versions.map(|version| format!("/apis/{version}"))) {
-            for resource in items(&self.read(&root).await?["resources"]) {
+            for resource in items(&self.read::<Value>(&root).await?["resources"]) {
                 let allows = |verb: &str| items(&resource["verbs"]).iter().any(|allowed| allowed == verb);
                 if resource["namespaced"] != true || !allows("list") || !allows("delete") {
                     continue;
                 }
-                let list =
-                    self.read(&format!("{root}/namespaces/{}/{}", self.namespace, text(&resource["name"]))).await?;
+                let list = self
+                    .read::<Value>(&format!("{root}/namespaces/{}/{}", self.namespace, text(&resource["name"])))
+                    .await?;
                 for mut object in items(&list["items"]).iter().cloned() {
                     object["kind"] = resource["kind"].clone();
                     if matches(&object) {
@@ -160,9 +158,8 @@ impl Cluster {
         Ok(None)
     }
 
-    pub(crate) async fn read(&self, path: &str) -> anyhow::Result<Value> {
-        let response = self.client.request(Request::new(path).list(&ListParams::default())?).await;
-        response.map_err(explain).with_context(|| format!("cannot read {path}"))
+    pub(crate) async fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        self.api.get(path).await.with_context(|| format!("cannot read {path}"))
     }
 
     /// Applies an object on the server, and returns the result.
@@ -180,11 +177,11 @@ impl Cluster {
     pub(crate) async fn create(&self, object: &Value) -> anyhow::Result<Value> {
         let kind = Kind::of(object);
         let request = self.request(kind).create(&PostParams::default(), serde_json::to_vec(object)?)?;
-        let response = self.client.request(request).await;
+        let response = self.api.request(request).await;
         if response.is_ok() {
             let _ = self.is_namespace_new.set(false);
         }
-        response.map_err(explain).with_context(|| format!("cannot create {} {}", kind.name(), name(object)))
+        response.with_context(|| format!("cannot create {} {}", kind.name(), name(object)))
     }
 
     /// Has the server validate an object, and returns what it would store.
@@ -205,14 +202,10 @@ impl Cluster {
     /// Asks the cluster's registry about an image. Returns `None` if the name is of another registry, and otherwise
     /// the digest if the image is there.
     pub(crate) async fn resolve_image(&self, image: &str) -> anyhow::Result<Option<Option<String>>> {
-        let pairs = [("image", image), ("namespace", &self.namespace)];
-        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
-        let request = http::Request::get(format!("{REPOSITORIES}?{query}")).body(Vec::new())?;
+        let query = [("image", Some(image)), ("namespace", Some(&self.namespace))];
         // A server of an earlier release has no such route and no role for it, or ignores the parameters.
-        let response = match self.client.request(request).await {
-            Err(kube::Error::Api(status)) if status.code == 403 && status.message.contains(REPOSITORIES.path()) => {
-                Ok(None)
-            }
+        let response = match self.api.json::<Value>(http::Method::GET, REPOSITORIES.path(), &query).await {
+            Err(RequestError::Refused { code: 403, is_unknown_route: true, .. }) => Ok(None),
             other => optional(other),
         };
         let found = response.with_context(|| format!("cannot look for {image} in the cluster's registry"))?;
@@ -225,8 +218,8 @@ impl Cluster {
 
     async fn patch(&self, object: &Value, params: &PatchParams, patch: &Patch<&Value>) -> anyhow::Result<Value> {
         let (kind, name) = (Kind::of(object), name(object));
-        let response = self.client.request(self.request(kind).patch(name, params, patch)?).await;
-        response.map_err(explain).with_context(|| format!("cannot apply {} {name}", kind.name()))
+        let response = self.api.request(self.request(kind).patch(name, params, patch)?).await;
+        response.with_context(|| format!("cannot apply {} {name}", kind.name()))
     }
 
     /// Deletes an object and, in the background, its dependents.
@@ -236,17 +229,14 @@ impl Cluster {
 
     pub(crate) async fn delete_with(&self, object: &Value, params: &DeleteParams) -> anyhow::Result<()> {
         let (kind, name) = (Kind::of(object), name(object));
-        let response = self.client.request(self.request(kind).delete(name, params)?).await;
-        optional(response).map(drop).with_context(|| format!("cannot delete {} {name}", kind.name()))
+        let response = self.api.request(self.request(kind).delete(name, params)?).await;
+        optional::<IgnoredAny>(response).map(drop).with_context(|| format!("cannot delete {} {name}", kind.name()))
     }
 
     /// Waits until none of the project's objects of a kind matches.
     pub(crate) async fn wait_until_gone(&self, kind: Kind, matches: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
-        let mut watcher = Watcher::start(self, &[kind]).await?;
-        while watcher.objects(kind).any(&matches) {
-            watcher.changed().await?;
-        }
-        Ok(())
+        let is_gone = |watcher: &Watcher| Ok((!watcher.objects(kind).any(&matches)).then_some(()));
+        Watcher::start(self, &[kind]).await?.until(is_gone).await
     }
 
     /// Waits until the project's pods that match are gone, except those that are still terminating `patience` after
@@ -258,7 +248,7 @@ impl Cluster {
     ) -> anyhow::Result<Vec<Value>> {
         let mut watcher = Watcher::start(self, &[Kind::Pod]).await?;
         let mut terminating_since: BTreeMap<String, Instant> = BTreeMap::new();
-        loop {
+        let has_stopped = |watcher: &Watcher| {
             let remaining: Vec<Value> = watcher.objects(Kind::Pod).filter(|pod| matches(pod)).cloned().collect();
             for pod in remaining.iter().filter(|pod| is_terminating(pod)) {
                 terminating_since.entry(name(pod).to_owned()).or_insert_with(Instant::now);
@@ -266,11 +256,9 @@ impl Cluster {
             let is_stuck = |pod: &Value| {
                 terminating_since.get(name(pod)).is_some_and(|since| pods::is_stuck(pod, since.elapsed(), patience))
             };
-            if remaining.iter().all(is_stuck) {
-                return Ok(remaining);
-            }
-            tokio::time::timeout(RECHECK, watcher.changed()).await.unwrap_or(Ok(()))?;
-        }
+            Ok(remaining.iter().all(is_stuck).then_some(remaining))
+        };
+        watcher.until(has_stopped).await
     }
 
     /// Like [`Self::wait_until_stopped`], with a warning for each pod that is left behind on a node that is down.
@@ -301,37 +289,9 @@ pub(crate) fn owned_by(owner: &Value) -> Value {
     json!([{"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": name(owner), "uid": owner["metadata"]["uid"]}])
 }
 
-/// An error response of the API server.
-#[derive(Debug)]
-struct ApiError {
-    code: u16,
-    message: String,
-}
-
-impl std::fmt::Display for ApiError {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for ApiError {}
-
-/// Returns the HTTP status of a failed request, if the server responded.
-pub(crate) fn status_code(error: &anyhow::Error) -> Option<u16> {
-    error.downcast_ref::<ApiError>().map(|error| error.code)
-}
-
-fn optional(response: kube::Result<Value>) -> anyhow::Result<Option<Value>> {
+fn optional<T>(response: Result<T, RequestError>) -> Result<Option<T>, RequestError> {
     match response {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        other => other.map(Some).map_err(explain),
-    }
-}
-
-/// Reduces a client error to the server's message or the root cause.
-pub(crate) fn explain(error: kube::Error) -> anyhow::Error {
-    match error {
-        kube::Error::Api(status) => ApiError { code: status.code, message: status.message }.into(),
-        other => anyhow!("{}", anyhow::Error::from(other).root_cause()),
+        Err(error) if error.code() == Some(404) => Ok(None),
+        other => other.map(Some),
     }
 }

@@ -6,7 +6,7 @@ use corten_api::meta::Status;
 use kube::api::{AttachParams, AttachedProcess};
 use kube::client::Body;
 
-use super::{Cluster, explain};
+use super::Cluster;
 
 /// Size of the buffer of each standard stream.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -25,12 +25,15 @@ impl Cluster {
             Some(user) => format!("{}&user={user}", uri.replace("&command=", "&commandAsUser=")),
             None => uri,
         });
-        let process = api.exec(pod, command, &params(true, tty)).await.map_err(explain).map_err(|error| match user {
-            Some(user) if is_unsupported(&error) => {
-                anyhow!("its node or the server runs an earlier release, which cannot run it as {user}")
-            }
-            _ => error,
-        });
+        let process =
+            api.exec(pod, command, &params(true, tty)).await.map_err(|error| self.explain(error)).map_err(|error| {
+                match user {
+                    Some(user) if is_unsupported(&error) => {
+                        anyhow!("its node or the server runs an earlier release, which cannot run it as {user}")
+                    }
+                    _ => error,
+                }
+            });
         process.with_context(|| format!("cannot run a command in {pod}"))
     }
 
@@ -46,16 +49,23 @@ impl Cluster {
             let streams = ["stdin", "stdout", "stderr"].iter().filter(|_| from_start);
             streams.fold(uri, |uri, stream| uri.replace(&format!("{stream}=true"), &format!("fromStart={stream}")))
         });
-        let process = api.attach(pod, &params(stdin, tty)).await.map_err(explain).map_err(|error| match from_start {
-            true if is_unsupported(&error) => anyhow!("its node runs an earlier release"),
-            _ => error,
-        });
+        let process =
+            api.attach(pod, &params(stdin, tty)).await.map_err(|error| self.explain(error)).map_err(|error| {
+                match from_start {
+                    true if is_unsupported(&error) => anyhow!("its node runs an earlier release"),
+                    _ => error,
+                }
+            });
         process.with_context(|| format!("cannot attach to {pod}"))
+    }
+
+    fn explain(&self, error: kube::Error) -> anyhow::Error {
+        self.api.explain(error).into()
     }
 
     /// Returns an API whose requests have their URIs rewritten, because `kube` sends only the standard parameters.
     fn pods(&self, rewrite: impl Fn(String) -> String + Send + 'static) -> kube::Api<Pod> {
-        let client = self.client.clone();
+        let client = self.api.client.clone();
         let service = tower::service_fn(move |mut request: http::Request<Body>| {
             let client = client.clone();
             let uri = rewrite(request.uri().to_string()).parse();

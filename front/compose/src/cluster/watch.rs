@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt};
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use serde_json::Value;
 
-use super::{Cluster, Kind};
+use super::{Cluster, Kind, RECHECK};
 use crate::json::name;
 
 /// Delay before listing again after a watch has ended.
@@ -53,6 +53,25 @@ impl Watcher {
         self.objects.get(&kind)?.get(name)
     }
 
+    /// Waits until a condition returns a value or fails. It is also checked while nothing changes, so it may depend on
+    /// the time.
+    pub(crate) async fn until<T>(
+        &mut self,
+        mut condition: impl FnMut(&Self) -> anyhow::Result<Option<T>>,
+    ) -> anyhow::Result<T> {
+        loop {
+            if let Some(value) = condition(self)? {
+                return Ok(value);
+            }
+            self.changed_or_due().await?;
+        }
+    }
+
+    /// Waits for a change, or until time limits are to be checked again.
+    pub(crate) async fn changed_or_due(&mut self) -> anyhow::Result<()> {
+        tokio::time::timeout(RECHECK, self.changed()).await.unwrap_or(Ok(()))
+    }
+
     /// Waits for a change, and takes in all that have arrived. Cancel-safe.
     pub(crate) async fn changed(&mut self) -> anyhow::Result<()> {
         let mut next = self.changes.next().await;
@@ -89,7 +108,8 @@ impl Source {
         let (objects, version) =
             cluster.search(self.kind, Some(&cluster.namespace), &ListParams::default().labels(&selector)).await?;
         let request = cluster.request(self.kind).watch(&WatchParams::default().labels(&selector), &version)?;
-        self.events = cluster.client.request_events(request).await.map_err(super::explain)?.boxed_local();
+        let events = cluster.api.client.request_events(request).await;
+        self.events = events.map_err(|error| cluster.api.explain(error))?.boxed_local();
         Ok(Change::List(objects))
     }
 

@@ -10,7 +10,7 @@ use futures::{AsyncBufReadExt, AsyncReadExt, StreamExt};
 use kube::api::LogParams;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Kind, Watcher, explain, pods};
+use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{name, text};
 
 /// Longer lines are split.
@@ -138,8 +138,8 @@ enum Output {
 
 async fn copy(cluster: &Cluster, pod: String, params: LogParams, has_prefix: bool) -> anyhow::Result<Output> {
     let failed = |error: anyhow::Error| error.context(format!("cannot read the log of {pod}"));
-    let stream = cluster.client.request_stream(cluster.request(Kind::Pod).logs(&pod, &params)?).await;
-    let mut reader = Box::pin(stream.map_err(explain).map_err(failed)?);
+    let stream = cluster.api.client.request_stream(cluster.request(Kind::Pod).logs(&pod, &params)?).await;
+    let mut reader = Box::pin(stream.map_err(|error| failed(cluster.api.explain(error).into()))?);
     let prefix = if has_prefix { format!("{pod}  | ") } else { String::new() };
     loop {
         let mut line = prefix.clone().into_bytes();

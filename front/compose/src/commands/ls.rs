@@ -26,10 +26,10 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let client = invocation.host.connect().await?.client;
+    let api = invocation.host.connect().await?.api;
     let namespace = invocation.options.namespace.as_deref();
     let own = crate::load::project_name(invocation.options, &invocation.environment);
-    let cluster = Cluster::locate(&client, own.as_deref().unwrap_or(client.default_namespace()), namespace).await?;
+    let cluster = Cluster::locate(&api, own.as_deref().unwrap_or(api.client.default_namespace()), namespace).await?;
     let objects = match search(&cluster, namespace).await {
         Ok(objects) => objects,
         Err(error) => {

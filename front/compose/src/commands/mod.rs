@@ -111,7 +111,7 @@ pub trait DockerApi {
 /// Access to a cluster.
 pub struct Connection {
     /// API client.
-    pub client: kube::Client,
+    pub api: corten_client::Connection,
     /// The node that is this machine, if there is one.
     pub node: Option<String>,
     /// That node's images, if they are accessible.
@@ -190,7 +190,7 @@ impl<'a> Invocation<'a> {
 
     async fn connect_to(&self, project: &str) -> anyhow::Result<(Cluster, Connection)> {
         let connection = self.host.connect().await?;
-        let cluster = Box::pin(Cluster::locate(&connection.client, project, self.options.namespace.as_deref())).await?;
+        let cluster = Box::pin(Cluster::locate(&connection.api, project, self.options.namespace.as_deref())).await?;
         Ok((cluster, connection))
     }
 

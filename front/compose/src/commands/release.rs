@@ -10,6 +10,7 @@ use std::io::{Read, Write};
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use corten_base::{Clock, Timestamp};
+use corten_client::status_code;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::live;
 use super::up::revision;
-use crate::cluster::{Cluster, Kind, RECHECK, pods, refusals, status_code};
+use crate::cluster::{Cluster, Kind, RECHECK, pods, refusals};
 use crate::json::{annotation, name, text};
 
 const TYPE: &str = "compose.corten.dev/release";

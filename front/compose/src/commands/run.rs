@@ -14,7 +14,7 @@ use super::up::plan::{Plan, Request};
 use super::up::rollout::Until;
 use super::up::{binds, fill, images, preflight, progress};
 use super::{Invocation, Signals, logs, one_off, stdio, warn};
-use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
+use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{name, number, text};
 use crate::load::{self, Environment};
 use crate::paths::{is_path, split_mount};
@@ -253,17 +253,18 @@ async fn attach(cluster: &Cluster, pod: &str, interactive: bool, tty: bool) -> a
 async fn wait(cluster: &Cluster, name: &str, is_met: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
     let mut watcher = Watcher::start(cluster, &[Kind::Pod]).await?;
     let start = Instant::now();
-    loop {
+    let is_over = |watcher: &Watcher| {
         let pod = watcher.get(Kind::Pod, name).with_context(|| format!("the pod {name} was deleted"))?;
         match pods::termination(pod) {
             Some(state) if state["reason"] == "StartError" => bail!("{name} cannot start: {}", text(&state["message"])),
-            Some(_) => return Ok(pod.clone()),
-            None if is_met(pod) => return Ok(pod.clone()),
+            Some(_) => return Ok(Some(pod.clone())),
+            None if is_met(pod) => return Ok(Some(pod.clone())),
             None => {}
         }
         if let Some(reason) = progress::start_failure(pod, start.elapsed()).filter(|_| !pods::is_running(pod)) {
             bail!("{name} {reason}");
         }
-        tokio::time::timeout(RECHECK, watcher.changed()).await.unwrap_or(Ok(()))?;
-    }
+        Ok(None)
+    };
+    watcher.until(is_over).await
 }

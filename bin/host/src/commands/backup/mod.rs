@@ -111,7 +111,7 @@ fn create(server: &Server, cluster: &Cluster, access: &Access, pin: bool, is_sch
     let repository = server.open_or_create(access, &cluster.backups()?)?;
     let create = || {
         let run_dir = server.running()?.context("the server has stopped")?;
-        let snapshot = snapshot::save::download(async || Ok(control::client(run_dir)))?;
+        let snapshot = snapshot::save::download(async || Ok(control::connect(run_dir)))?;
         corten_cluster_backup::create(cluster, &id, &repository, snapshot, options.backup_max_pause, pin)
     };
     match is_scheduled {

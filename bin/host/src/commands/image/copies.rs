@@ -33,7 +33,7 @@ impl Copies {
         }
         let digests: Vec<String> = names.iter().map(|name| name.manifest.clone()).collect();
         let found =
-            control::query(&settings.paths.run_dir, async |client| Ok(image_users::holders(client, &digests).await?))?;
+            control::query(&settings.paths.run_dir, async |it| Ok(image_users::holders(&it.client, &digests).await?))?;
         let mut holders: BTreeMap<String, Holders> = BTreeMap::new();
         for name in names {
             if let Some(nodes) = found.get(&name.manifest) {

@@ -24,7 +24,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (data_dir, run_dir) = machine::directories(&arguments.dirs)?;
     if let Some(settings) = Settings::load(&data_dir)? {
         volumes::print(&settings);
-        let query = async |client: &kube::Client| Ok(last_copies::warning(client, &settings.node.name).await);
+        let query = async |connection: &_| Ok(last_copies::warning(connection, &settings.node.name).await);
         if let Ok(Some(warning)) = control::query(&settings.paths.run_dir, query) {
             eprintln!("{warning}");
         }

@@ -57,8 +57,8 @@ fn images(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
 
 /// Returns `NAMESPACE/CLAIM` by volume name. Only a running server knows them.
 fn claims(settings: &Settings) -> anyhow::Result<BTreeMap<String, String>> {
-    let volumes = control::query(&settings.paths.run_dir, async |client| {
-        Ok(Api::<PersistentVolume>::all(client.clone()).list(&ListParams::default().match_any()).await?)
+    let volumes = control::query(&settings.paths.run_dir, async |connection| {
+        Ok(Api::<PersistentVolume>::all(connection.client.clone()).list(&ListParams::default().match_any()).await?)
     })?;
     let claim = |volume: PersistentVolume| {
         let claim = volume.spec?.claim_ref?;

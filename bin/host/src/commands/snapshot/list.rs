@@ -13,7 +13,7 @@ use super::server_dir::ServerDir;
 pub(super) fn run(server: &ServerDir, config: &BackupConfig, is_scheduled: bool, output: Output) -> anyhow::Result<()> {
     if let Some(run_dir) = server.run_dir.as_ref().filter(|_| is_scheduled) {
         // The server need not run.
-        warn(control::query(run_dir, async |client| Ok(snapshot_error(client).await)).ok().flatten());
+        warn(control::query(run_dir, async |connection| Ok(snapshot_error(connection).await)).ok().flatten());
     }
     print(&config.list()?, &config.schedule.location.to_string(), output)
 }
@@ -21,8 +21,8 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig, is_scheduled: bool,
 /// Lists the scheduled snapshots as a server sees them.
 pub(super) fn from_remote(remote: &Remote, output: Output) -> anyhow::Result<()> {
     let files: Vec<SnapshotFile> = remote.run(async |connection| {
-        warn(snapshot_error(&connection.client).await);
-        connection.get(&format!("{SNAPSHOT_SCHEDULE}/files")).await
+        warn(snapshot_error(connection).await);
+        Ok(connection.get(&format!("{SNAPSHOT_SCHEDULE}/files")).await?)
     })?;
     print(&files, "the server's snapshot-dir", output)
 }

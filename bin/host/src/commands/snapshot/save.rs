@@ -8,13 +8,13 @@ use corten_admin_api::routes::SNAPSHOT;
 use corten_backup::Destination;
 use corten_base::Clock;
 use corten_cli::connection::Remote;
-use corten_cli::{control, printable};
+use corten_cli::control;
+use corten_client::Connection;
 use corten_config::cluster::{CACHE_FILE, Cache};
 use corten_config::options::BackupConfig;
 use corten_store::{Backup, offline};
 use futures::StreamExt;
 use http_body_util::BodyExt;
-use kube::client::Body;
 use tokio::runtime::Runtime;
 
 use super::server_dir::{ServerDir, State};
@@ -25,7 +25,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn run(server: &ServerDir, config: &BackupConfig) -> anyhow::Result<()> {
     save(config, || match server.state()? {
-        State::Running(run_dir) => download(async || Ok(control::client(&run_dir))),
+        State::Running(run_dir) => download(async || Ok(control::connect(&run_dir))),
         State::Stopped(_lock) => {
             server.require_store("start the server with `corten up` to save a snapshot")?;
             let (mut backup, is_current) = offline::backup(&server.store, Clock::system().now())?;
@@ -44,7 +44,7 @@ pub(super) fn run(server: &ServerDir, config: &BackupConfig) -> anyhow::Result<(
 
 /// Saves a snapshot of the cluster of a kubeconfig.
 pub(super) fn from_remote(remote: &Remote, config: &BackupConfig) -> anyhow::Result<()> {
-    save(config, || download(async || Ok(remote.connect().await?.client)))
+    save(config, || download(async || remote.connect().await))
 }
 
 fn save(config: &BackupConfig, take: impl FnOnce() -> anyhow::Result<Backup>) -> anyhow::Result<()> {
@@ -68,23 +68,20 @@ fn save(config: &BackupConfig, take: impl FnOnce() -> anyhow::Result<Backup>) ->
 }
 
 pub(in crate::commands) fn download(
-    connect: impl AsyncFnOnce() -> anyhow::Result<kube::Client>,
+    connect: impl AsyncFnOnce() -> anyhow::Result<Connection>,
 ) -> anyhow::Result<Backup> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let client = runtime.block_on(connect())?;
-    read(&runtime, &client).context("cannot get a snapshot from the server")
+    let connection = runtime.block_on(connect())?;
+    read(&runtime, &connection).context("cannot get a snapshot from the server")
 }
 
-fn read(runtime: &Runtime, client: &kube::Client) -> anyhow::Result<Backup> {
-    let request = http::Request::get(SNAPSHOT.path()).body(Body::empty())?;
-    let (head, body) = wait(runtime, async { client.send(request).await })??.into_parts();
-    if head.status == http::StatusCode::NOT_FOUND {
-        bail!("the running process is of a release without snapshots: stop it with `corten down`, and try again");
-    }
-    if !head.status.is_success() {
-        let status: serde_json::Value = serde_json::from_slice(&wait(runtime, body.collect_bytes())??)?;
-        bail!("{}", printable(status["message"].as_str().unwrap_or(head.status.as_str())));
-    }
+fn read(runtime: &Runtime, connection: &Connection) -> anyhow::Result<Backup> {
+    let (head, body) = match wait(runtime, connection.stream(http::Method::GET, SNAPSHOT.path(), &[]))? {
+        Err(error) if error.code() == Some(404) => {
+            bail!("the running process is of a release without snapshots: stop it with `corten down`, and try again")
+        }
+        response => response?.into_parts(),
+    };
     for warning in head.headers.get_all(http::header::WARNING) {
         eprintln!("warning: {}", warning.to_str()?.trim_start_matches("299 - ").trim_matches('"'));
     }

@@ -10,13 +10,13 @@ use anyhow::{Context, Result, anyhow, ensure};
 use corten_admin_api::routes::BUILDS;
 use corten_build_api::link::{self, MAX_FRAME_BYTES, Receiver};
 use corten_build_api::{CHUNK_BYTES, Image, Input, Message, PROTOCOL};
+use corten_client::Connection;
 use futures::{Stream, StreamExt};
 use http::Method;
 use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 
 use super::{Options, Reporter, Source, directory, read_file, request};
-use crate::connection::Connection;
 use crate::format_size;
 
 /// The variables that set the limits of the build's pod, by resource.
@@ -89,9 +89,8 @@ async fn run(connection: &Connection, namespace: &str, options: &Options, inspec
 pub async fn find(connection: &Connection, namespace: &str, name: &str) -> Result<Option<Image>> {
     let query = [("namespace", Some(namespace)), ("tag", Some(name))];
     match connection.json(Method::GET, BUILDS.path(), &query).await {
-        Ok(image) => serde_json::from_value(image).context("cannot decode the response"),
-        Err(error) if matches!(crate::connection::status_code(&error), Some(403 | 404)) => Ok(None),
-        Err(error) => Err(error),
+        Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(None),
+        image => Ok(image?),
     }
 }
 
@@ -112,7 +111,7 @@ async fn open(
         vec![("namespace", Some(namespace)), ("platform", options.platform.as_deref()), ("inspect", inspect)];
     query.extend(limits.iter().map(|(resource, value)| (*resource, value.to_str().filter(|text| !text.is_empty()))));
     query.extend(options.tags.iter().map(|tag| ("tag", Some(tag.as_str()))));
-    connection.upgrade(BUILDS.path(), &query, PROTOCOL).await
+    Ok(connection.upgrade(BUILDS.path(), &query, PROTOCOL).await?)
 }
 
 /// Returns the server's messages as a stream, which keeps its position when a wait for it is cancelled.

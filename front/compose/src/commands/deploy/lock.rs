@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use corten_base::Timestamp;
+use corten_client::status_code;
 use kube::api::{DeleteParams, Preconditions};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::compose_command;
-use crate::cluster::{Cluster, Kind, RECHECK, Watcher, status_code};
+use crate::cluster::{Cluster, Kind, RECHECK, Watcher};
 use crate::json::{label, name, text};
 use crate::translate::names;
 
@@ -118,15 +119,12 @@ async fn wait_until_free(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     eprintln!("{holder} has locked the project; waiting up to {} s to see whether it still runs", DURATION.as_secs());
     let version = text(&lease["metadata"]["resourceVersion"]);
     let mut watcher = Watcher::start(cluster, &[Kind::Lease]).await?;
-    let released = async {
-        while let Some(current) = watcher.get(Kind::Lease, name) {
-            if current["metadata"]["resourceVersion"] != version {
-                bail!("another deployment of {project} is in progress, by {holder}: try again when it has ended");
-            }
-            watcher.changed().await?;
+    let released = watcher.until(|watcher| match watcher.get(Kind::Lease, name) {
+        Some(current) if current["metadata"]["resourceVersion"] != version => {
+            bail!("another deployment of {project} is in progress, by {holder}: try again when it has ended")
         }
-        Ok(())
-    };
+        current => Ok(current.is_none().then_some(())),
+    });
     if let Ok(result) = timeout(DURATION, released).await {
         return result;
     }

@@ -111,7 +111,7 @@ async fn deploy(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::R
 }
 
 async fn locate(arguments: &Arguments, connection: &Connection, project: &str) -> anyhow::Result<Cluster> {
-    let client = &connection.client;
+    let client = &connection.api.client;
     // A preview cannot own a namespace.
     let namespace = arguments.project.namespace.as_deref().or(arguments.ttl.map(|_| client.default_namespace()));
     for client in std::iter::repeat_n(client.clone(), SPARE_CONNECTIONS) {
@@ -119,14 +119,14 @@ async fn locate(arguments: &Arguments, connection: &Connection, project: &str) -
     }
     if arguments.ttl.is_some() && arguments.project.namespace.is_none() {
         // Otherwise `compose -p NAME down -v` would remove that project in place of the preview.
-        let usual = Cluster::locate(client, project, None).await?;
+        let usual = Cluster::locate(&connection.api, project, None).await?;
         anyhow::ensure!(
             Some(&*usual.namespace) == namespace || usual.footprint().await?.is_empty(),
             "{project} exists in namespace {}, and is not a preview: choose another name with -p",
             usual.namespace
         );
     }
-    Cluster::locate(client, project, namespace).await
+    Cluster::locate(&connection.api, project, namespace).await
 }
 
 /// Returns the start of a command for the project.

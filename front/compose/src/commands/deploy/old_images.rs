@@ -5,14 +5,23 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
+use corten_admin_api::repositories::Pruned;
 use corten_admin_api::routes::REPOSITORIES;
+use http::Method;
+use serde::Deserialize;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, concurrently, explain, pods};
+use crate::cluster::{Cluster, concurrently, pods};
 use crate::commands::release;
 use crate::commands::up::plan::Plan;
 use crate::json::{items, text};
 use crate::translate::names;
+
+/// The registry's catalog, or the result of pruning.
+#[derive(Deserialize)]
+struct Repositories<T> {
+    repositories: Option<Vec<T>>,
+}
 
 /// Deletes the project's replaced builds once their retention has passed, and those of the previews that are gone.
 pub(super) async fn prune(plan: &Plan) -> anyhow::Result<()> {
@@ -22,14 +31,15 @@ pub(super) async fn prune(plan: &Plan) -> anyhow::Result<()> {
     if built.is_empty() {
         return Ok(());
     }
-    let (releases, catalog) = tokio::try_join!(release::objects_in_namespace(cluster), cluster.read("/v2/_catalog"))?;
+    let catalog = cluster.read::<Repositories<String>>("/v2/_catalog");
+    let (releases, catalog) = tokio::try_join!(release::objects_in_namespace(cluster), catalog)?;
     let kept: BTreeSet<&str> = releases.iter().flat_map(images).collect();
     let release = async |repository: &&str| match repository.starts_with(&directory) {
         true => untag(cluster, repository).await,
         false => request(cluster, "replacedIn", repository, &kept).await,
     };
     concurrently(built.iter().map(release)).await?;
-    let previews = items(&catalog["repositories"]).iter().map(text).filter(|name| name.starts_with(&directory));
+    let previews = catalog.repositories.iter().flatten().filter(|name| name.starts_with(&directory));
     concurrently(previews.map(|repository| request(cluster, "prefix", repository, &kept))).await.map(drop)
 }
 
@@ -42,17 +52,16 @@ fn images(workload: &Value) -> impl Iterator<Item = &str> {
 /// Leaves the image of a preview to its workloads.
 async fn untag(cluster: &Cluster, repository: &str) -> anyhow::Result<()> {
     let request = http::Request::delete(format!("/v2/{repository}/manifests/latest")).body(Vec::new())?;
-    cluster.client.request_text(request).await.map(drop).map_err(explain)
+    Ok(cluster.api.bytes(request).await.map(drop)?)
 }
 
 /// Prunes a repository, which `parameter` selects, except for the `kept` images.
 async fn request(cluster: &Cluster, parameter: &str, repository: &str, kept: &BTreeSet<&str>) -> anyhow::Result<()> {
     let kept = kept.iter().filter(|image| names::repository(image) == repository);
     let pairs = kept.filter_map(|image| Some(("keep", image.split_once('@')?.1))).chain([(parameter, repository)]);
-    let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
-    let request = http::Request::post(format!("{REPOSITORIES}?{query}")).body(Vec::new())?;
-    let response: Value = cluster.client.request(request).await.map_err(explain)?;
-    match items(&response["repositories"]).iter().find_map(|pruned| pruned["error"].as_str()) {
+    let query = Vec::from_iter(pairs.map(|(name, value)| (name, Some(value))));
+    let response: Repositories<Pruned> = cluster.api.json(Method::POST, REPOSITORIES.path(), &query).await?;
+    match response.repositories.into_iter().flatten().find_map(|pruned| pruned.error) {
         Some(error) => bail!("{error}"),
         None => Ok(()),
     }

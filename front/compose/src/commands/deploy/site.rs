@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use corten_api::well_known::INGRESS_CLASS;
 use corten_base::{Backoff, Random};
+use corten_client::{Check, Wait};
 use corten_http::{Proxies, Trust};
 use kube::api::ListParams;
 use serde_json::{Value, json};
@@ -196,20 +197,17 @@ impl<'a> Sites<'a> {
         timeout: Duration,
         attempt: impl AsyncFn() -> anyhow::Result<()>,
     ) -> anyhow::Result<anyhow::Result<()>> {
-        let start = tokio::time::Instant::now();
-        let mut backoff = Backoff::new(Duration::from_millis(50), 2, Duration::from_millis(500));
-        loop {
-            let result = attempt().await;
-            if result.is_ok() || start.elapsed() > timeout {
-                return Ok(result);
-            }
-            if let Some(ingress) = ingress
-                && let Some(message) = self.event(ingress, &FATAL_REASONS).await?
-            {
-                bail!(message);
-            }
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
+        let mut is_fatal = false;
+        let succeeds = async |_| {
+            let Err(error) = attempt().await else { return Ok(Check::Done(())) };
+            let Some(ingress) = ingress else { return Ok(Check::Pending(error)) };
+            let event = self.event(ingress, &FATAL_REASONS).await;
+            is_fatal = !matches!(event, Ok(None));
+            event?.map_or(Ok(Check::Pending(error)), |message| bail!(message))
+        };
+        let pauses = Backoff::new(Duration::from_millis(50), 2, Duration::from_millis(500));
+        let result = Wait::with_backoff(timeout, pauses).until(succeeds).await;
+        if is_fatal { result.map(Ok) } else { Ok(result) }
     }
 
     /// Returns the message of an event of an Ingress that has one of these reasons.

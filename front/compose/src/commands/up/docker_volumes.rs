@@ -168,7 +168,8 @@ impl Copy {
             manifests.workloads.first().context("`run` cannot copy a volume: use `up --copy-volumes` first")?;
         super::probe::mount_here(cluster, target, workload, &self.claim).await?;
         let bound = cluster.get(Kind::Claim, &self.claim).await?.unwrap_or_default();
-        let volume = cluster.read(&format!("/api/v1/persistentvolumes/{}", text(&bound["spec"]["volumeName"]))).await?;
+        let volume: Value =
+            cluster.read(&format!("/api/v1/persistentvolumes/{}", text(&bound["spec"]["volumeName"]))).await?;
         let path = Path::new(text(&volume["spec"]["local"]["path"]));
         ensure!(
             path.is_dir(),

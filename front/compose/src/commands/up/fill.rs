@@ -9,7 +9,7 @@ use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::progress;
-use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods, refusals};
+use crate::cluster::{Cluster, Kind, Watcher, pods, refusals};
 use crate::json::{annotation, clean, name, number, text};
 use crate::translate::{Manifests, Placement, Target, Workload, names};
 
@@ -139,14 +139,12 @@ pub(super) async fn remove(cluster: &Cluster, pod: &Value) -> anyhow::Result<()>
 pub(super) async fn wait(cluster: &Cluster, pod: &str) -> anyhow::Result<Value> {
     let mut watcher = Watcher::start(cluster, &[Kind::Pod]).await?;
     let start = tokio::time::Instant::now();
-    loop {
+    let has_exited = |watcher: &Watcher| {
         let Some(live) = watcher.get(Kind::Pod, pod) else { bail!("the pod {pod} was deleted") };
-        if let Some(state) = pods::termination(live) {
-            return Ok(state.clone());
+        match (pods::termination(live), progress::start_failure(live, start.elapsed())) {
+            (None, Some(reason)) => bail!(reason),
+            (state, _) => Ok(state.cloned()),
         }
-        if let Some(reason) = progress::start_failure(live, start.elapsed()) {
-            bail!(reason);
-        }
-        tokio::time::timeout(RECHECK, watcher.changed()).await.unwrap_or(Ok(()))?;
-    }
+    };
+    watcher.until(has_exited).await
 }

@@ -163,14 +163,12 @@ async fn foreground(
 /// Waits until all services have finished, or have been stopped or removed.
 async fn all_ended(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
     let mut watcher = Watcher::start(cluster, &[Kind::Job, Kind::Deployment, Kind::ReplicaSet, Kind::Pod]).await?;
-    loop {
+    let have_ended = |watcher: &Watcher| {
         let parts: Vec<&Value> = watcher.objects(Kind::Pod).chain(watcher.objects(Kind::ReplicaSet)).collect();
         let has_ended = |workload: &Workload| {
             watcher.get(Kind::of(&workload.object), &workload.id).is_none_or(|live| live::has_ended(live, &parts))
         };
-        if manifests.workloads.iter().all(has_ended) {
-            return Ok(());
-        }
-        watcher.changed().await?;
-    }
+        Ok(manifests.workloads.iter().all(has_ended).then_some(()))
+    };
+    watcher.until(have_ended).await
 }

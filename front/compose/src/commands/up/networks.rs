@@ -63,7 +63,7 @@ async fn owns(cluster: &Cluster, namespace: &Value, network: &Network) -> anyhow
     let Some(key) = network.id.strip_prefix(&format!("{project}_")).filter(|_| !project.is_empty()) else {
         return Ok(false);
     };
-    Ok(Cluster::new(cluster.client.clone(), Scope::new(project, None))
+    Ok(Cluster::new(cluster.api.clone(), Scope::new(project, None))
         .get(Kind::Policy, &names::network_policy(key))
         .await?
         .is_some())

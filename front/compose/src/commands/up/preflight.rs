@@ -291,7 +291,7 @@ async fn acquire_ports(cluster: &Cluster, manifests: &Manifests) -> anyhow::Resu
             cluster.apply(service).await?;
         }
         for service in &new {
-            loop {
+            let has_address = |watcher: &Watcher| {
                 let live = watcher.get(Kind::Service, name(service)).unwrap_or(&Value::Null);
                 // Without a Ready node, as just after the cluster's start, the port is not known to be taken.
                 if let Some(pending) =
@@ -303,11 +303,9 @@ async fn acquire_ports(cluster: &Cluster, manifests: &Manifests) -> anyhow::Resu
                         text(&pending["message"])
                     );
                 }
-                if !items(&live["status"]["loadBalancer"]["ingress"]).is_empty() {
-                    break;
-                }
-                watcher.changed().await?;
-            }
+                Ok(items(&live["status"]["loadBalancer"]["ingress"]).first().map(drop))
+            };
+            watcher.until(has_address).await?;
         }
         Ok(())
     };

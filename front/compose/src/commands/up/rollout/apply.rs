@@ -146,12 +146,7 @@ impl<'a> Rollout<'a> {
             pods.iter().all(|pod| annotation(pod, names::REVISION) == revision)
                 && pods.iter().any(|pod| pods::is_ready(pod))
         };
-        let wait = async {
-            while !restored.iter().all(|service| is_restored(&self.watcher, service)) {
-                self.watcher.changed().await?;
-            }
-            Ok(())
-        };
+        let wait = self.watcher.until(|watcher| Ok(restored.iter().all(|it| is_restored(watcher, it)).then_some(())));
         tokio::time::timeout(ROLLBACK_TIMEOUT, wait).await.map_err(|_| anyhow!("the previous version is not ready"))?
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::preflight::PENDING;
 use super::progress::{self, Failure, Progress, View};
-use crate::cluster::{Cluster, Kind, RECHECK, Watcher, pods};
+use crate::cluster::{Cluster, Kind, Watcher, pods};
 use crate::json::{condition, is_terminating, name, number, text};
 use crate::translate::{Condition, Manifests, Target, Workload};
 pub(super) use object::{must_replace, updated_object};
@@ -161,7 +161,7 @@ impl<'a> Rollout<'a> {
                     _ => return Ok(()),
                 }
             }
-            tokio::time::timeout(RECHECK, self.watcher.changed()).await.unwrap_or(Ok(()))?;
+            self.watcher.changed_or_due().await?;
         }
     }
 
@@ -312,8 +312,8 @@ impl<'a> Rollout<'a> {
         }
         let params = LogParams { tail_lines: Some(LOG_LINES), limit_bytes: Some(8192), ..LogParams::default() };
         if let Ok(request) = self.cluster.request(Kind::Pod).logs(&pod, &params) {
-            let log = self.cluster.client.request_text(request).await.unwrap_or_default();
-            message.extend(log.lines().map(|line| format!("\n  {pod}  | {line}")));
+            let log = self.cluster.api.bytes(request).await.unwrap_or_default();
+            message.extend(String::from_utf8_lossy(&log).lines().map(|line| format!("\n  {pod}  | {line}")));
         }
         anyhow!(message)
     }
