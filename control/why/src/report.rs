@@ -127,6 +127,9 @@ pub struct Finding<C = Cause> {
     pub evidence: Vec<Evidence>,
     /// The next step. Commands are in backticks.
     pub next_step: String,
+    /// The sentence of `next_step` that undoes a rollout, for a client that rolls back by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo_step: Option<String>,
     /// Its identity among similar findings.
     #[serde(skip)]
     pub origin: Origin,

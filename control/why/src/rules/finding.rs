@@ -87,6 +87,7 @@ impl Finding {
             origin: Origin::default(),
             evidence: Vec::new(),
             next_step: String::new(),
+            undo_step: None,
             log: None,
             detail: None,
             has_reason: false,
@@ -138,6 +139,12 @@ impl Finding {
         let state = format!("{} is {}", condition.type_, condition.status);
         let parts = [state.as_str(), condition.reason.as_str(), condition.message.as_str()];
         self.with(Source::Status, parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": "))
+    }
+
+    /// Appends the command that undoes a rollout to the next step.
+    pub(super) fn undo(self, command: &str) -> Self {
+        let step = shorten(&format!("To go back: {command}."));
+        Self { undo_step: Some(step.clone()), ..self.next(step) }
     }
 
     /// Appends a sentence to the next step.

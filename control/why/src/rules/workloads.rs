@@ -42,7 +42,7 @@ pub(super) fn deployment<'a>(cx: &Context<'a>, deployment: &'a Object) -> Diagno
                     .with(Source::Spec, "the old pods keep their nodes, ports and resources until a new one is ready")
                     .next(text::edit(deployment, change));
             }
-            if has_fallback { finding.next(format!("To go back: {}.", rollout("undo"))) } else { finding }
+            if has_fallback { finding.undo(&rollout("undo")) } else { finding }
         });
     } else if !diagnosis.has_errors()
         && is_observed
@@ -54,7 +54,7 @@ pub(super) fn deployment<'a>(cx: &Context<'a>, deployment: &'a Object) -> Diagno
                 .with_condition(progressing)
                 .with(Source::Status, progress)
                 .next(text::edit(deployment, "If the pods are only slow to start, raise progressDeadlineSeconds"))
-                .next(format!("To go back: {}.", rollout("undo"))),
+                .undo(&rollout("undo")),
         );
     }
     diagnosis
