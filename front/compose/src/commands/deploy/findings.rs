@@ -18,6 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to ask again about an object that is progressing, as a container is between its exit and its next run.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The start of the advice to undo a rollout, from a server that does not send `undoStep`.
+const UNDO_OF_EARLIER_RELEASES: &str = "To go back: ";
 
 /// The parts of the server's report that are printed. Its codes are text, because a later server may have more.
 #[derive(Default, Deserialize)]
@@ -38,6 +40,7 @@ struct Finding {
     summary: String,
     evidence: Vec<Evidence>,
     next_step: String,
+    undo_step: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -65,7 +68,8 @@ fn describe(finding: &Finding) -> Vec<String> {
         lines.extend(text.lines().map(|line| format!("  {source}: {line}")));
     }
     // After the rollback, undoing the rollout would bring the failed release back.
-    let step = finding.next_step.split("To go back: ").next().filter(|step| !step.is_empty());
+    let undo = finding.undo_step.as_deref().unwrap_or(UNDO_OF_EARLIER_RELEASES);
+    let step = finding.next_step.split(undo).next().filter(|step| !step.is_empty());
     lines.extend(step.map(|step| format!("  next step: {}", step.trim_end())));
     lines
 }
@@ -83,4 +87,25 @@ async fn diagnose(cluster: &Cluster, object: &Value, deadline: Instant) -> Repor
     };
     let mut wait = Wait::new(deadline.saturating_duration_since(Instant::now()), POLL_INTERVAL);
     wait.until(has_settled).await.unwrap_or_else(|last| last)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_advice_to_undo_the_rollout_is_left_out() {
+        for (step, undo, expected) in [
+            ("Fix it. Or run `undo`.", Some("Or run `undo`."), Some("  next step: Fix it.")),
+            ("Or run `undo`.", Some("Or run `undo`."), None),
+            ("Fix it. To go back: `undo`.", None, Some("  next step: Fix it.")),
+            ("Fix it.", None, Some("  next step: Fix it.")),
+        ] {
+            let finding = json!({"cause": "C", "summary": "S", "evidence": [], "nextStep": step, "undoStep": undo});
+            let lines = describe(&Finding::deserialize(finding).unwrap());
+            assert_eq!(lines.get(1).map(String::as_str), expected, "{step}");
+        }
+    }
 }

@@ -46,6 +46,15 @@ pub(super) struct Failure {
     pub(super) reason: String,
     /// The pod whose container ran, if one did.
     pub(super) pod: Option<String>,
+    /// The container runs, but has not become ready in time.
+    pub(super) is_unhealthy: bool,
+}
+
+impl Failure {
+    /// Returns a failure in which no container ran.
+    pub(super) fn new(reason: String) -> Self {
+        Self { reason, pod: None, is_unhealthy: false }
+    }
 }
 
 /// The observed state of a service.
@@ -111,13 +120,13 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
             workload.id,
             text(&view.object["metadata"]["namespace"])
         );
-        return Progress::Failed(Failure { reason, pod: None });
+        return Progress::Failed(Failure::new(reason));
     }
     if current.is_empty()
         && view.object["spec"]["strategy"]["type"] == "Recreate"
         && let Some(reason) = view.pods.iter().find_map(|(pod, age)| stop_failure(pod, *age))
     {
-        return Progress::Failed(Failure { reason, pod: None });
+        return Progress::Failed(Failure::new(reason));
     }
     let pending = current.iter().find(|(pod, _)| !pods::is_ready(pod));
     let reason = pending.map_or_else(|| "the pods are being replaced".to_owned(), |(pod, _)| waiting_reason(pod));
@@ -137,7 +146,7 @@ fn refused(workload: &Workload, view: &View<'_>, mut reason: String) -> Progress
             reason += "\nhint: an update needs room for one more pod, unless its `update_config.order` is stop-first";
         }
     }
-    Progress::Failed(Failure { reason, pod: None })
+    Progress::Failed(Failure::new(reason))
 }
 
 /// Returns whether a pod is starting or stopping, and is not stuck.
@@ -170,7 +179,7 @@ fn is_published(workload: &Workload, pod: &Value, slices: &[&Value]) -> bool {
 }
 
 fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> Option<Failure> {
-    let ran = |reason: String| Some(Failure { reason, pod: Some(name(pod).to_owned()) });
+    let ran = |reason: String| Some(Failure { pod: Some(name(pod).to_owned()), ..Failure::new(reason) });
     if let Some(state) = pods::termination(pod) {
         let (code, restarts) = (number(&state["exitCode"]), number(&pods::status(pod)["restartCount"]));
         let is_final = if workload.is_job() {
@@ -183,16 +192,16 @@ fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> O
         };
         return match text(&state["reason"]) {
             _ if !is_final => None,
-            "StartError" => Some(Failure { reason: format!("cannot start: {}", text(&state["message"])), pod: None }),
+            "StartError" => Some(Failure::new(format!("cannot start: {}", text(&state["message"])))),
             "OOMKilled" => ran("ran out of memory".to_owned()),
             _ if code == 0 => ran("exited with code 0; set `restart: \"no\"` if it is meant to run once".to_owned()),
             _ => ran(format!("exited with code {code}")),
         };
     }
     if pods::is_running(pod) && !pods::is_ready(pod) && age > workload.health_timeout.unwrap_or(LISTEN_TIMEOUT) {
-        return ran(format!("is unhealthy: {}", waiting_reason(pod)));
+        return ran(format!("is unhealthy: {}", waiting_reason(pod))).map(|it| Failure { is_unhealthy: true, ..it });
     }
-    start_failure(pod, age).map(|reason| Failure { reason, pod: None })
+    start_failure(pod, age).map(Failure::new)
 }
 
 /// Returns why a pod's container will not start, if waiting is unlikely to help.

@@ -261,10 +261,7 @@ impl<'a> Rollout<'a> {
                 if self.applied.len() == self.manifests.workloads.len()
                     && view.pods.iter().all(|(_, age)| age.as_secs() > 5) =>
             {
-                Progress::Failed(Failure {
-                    reason: format!("cannot publish its ports: {}", text(&pending["message"])),
-                    pod: None,
-                })
+                Progress::Failed(Failure::new(format!("cannot publish its ports: {}", text(&pending["message"]))))
             }
             (Progress::Done, Some(pending)) if self.applied.len() == self.manifests.workloads.len() => {
                 Progress::Started(text(&pending["message"]).to_owned())
@@ -307,7 +304,7 @@ impl<'a> Rollout<'a> {
         let params = ListParams::default().fields(&format!("involvedObject.name={pod},reason=Unhealthy"));
         let events =
             self.cluster.search(Kind::Event, Some(&self.cluster.namespace), &params).await.unwrap_or_default().0;
-        if let Some(event) = events.last().filter(|_| failure.reason.starts_with("is unhealthy")) {
+        if let Some(event) = events.last().filter(|_| failure.is_unhealthy) {
             message += &format!("\n  {}", text(&event["message"]).trim());
         }
         let params = LogParams { tail_lines: Some(LOG_LINES), limit_bytes: Some(8192), ..LogParams::default() };
