@@ -1,7 +1,17 @@
 //! Helpers for Kubernetes objects in JSON form.
 
-pub(crate) use corten_api::json::{annotation, condition, is_terminating, items, label, name, number, text};
+pub(crate) use corten_api::json::{items, text};
 use serde_json::Value;
+
+/// Returns the pod template of a workload, to change it.
+pub(crate) fn template_mut(workload: &mut Value) -> &mut Value {
+    &mut workload["spec"]["template"]
+}
+
+/// Returns the container of a pod or pod template, to change it.
+pub(crate) fn container_mut(pod: &mut Value) -> &mut Value {
+    &mut pod["spec"]["containers"][0]
+}
 
 /// Removes null fields, and fields that are or become empty arrays or objects.
 pub(crate) fn clean(mut value: Value) -> Value {

@@ -2,6 +2,7 @@
 //!
 //! - `load` reads the files into one validated project.
 //! - `translate` turns a project into Kubernetes objects. Pure.
+//! - `object` reads these objects, and those in the cluster, through their types.
 //! - `cluster` applies and watches objects.
 //! - `commands` has the command line, one file per command.
 //!
@@ -20,6 +21,8 @@ mod commands;
 mod images;
 mod json;
 mod load;
+mod names;
+mod object;
 mod paths;
 mod translate;
 

@@ -2,10 +2,11 @@
 
 use anyhow::ensure;
 use corten_client::{Connection, status_code};
-use serde_json::Value;
 
-use super::{Cluster, EXPIRY, Kind};
-use crate::translate::{Scope, names};
+use super::{Cluster, EXPIRY};
+use crate::names;
+use crate::object::{Kind, Object};
+use crate::translate::Scope;
 
 /// The namespace of a context that names none.
 const DEFAULT_NAMESPACE: &str = "default";
@@ -29,7 +30,9 @@ impl Cluster {
         }
         let is_forbidden = |error: &anyhow::Error| status_code(error) == Some(403);
         let expiry = shared.scope.name(EXPIRY);
-        let is_of_preview = |object: &Value| object["metadata"]["ownerReferences"][0]["name"] == expiry;
+        let is_of_preview = |object: &Object| {
+            object.metadata().owner_references.iter().flatten().take(1).any(|owner| owner.name == expiry)
+        };
         let is_shared = match tokio::join!(own.footprint(), shared.footprint()) {
             (Err(error), _) | (_, Err(error)) if !is_forbidden(&error) => return Err(error),
             (Err(_), Ok(_)) => true,
@@ -42,7 +45,7 @@ impl Cluster {
     }
 
     /// Returns the objects that show that the project is in this namespace. Its claims outlast `down`.
-    pub(crate) async fn footprint(&self) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn footprint(&self) -> anyhow::Result<Vec<Object>> {
         self.list(&[Kind::Service, Kind::Claim]).await
     }
 }

@@ -1,8 +1,6 @@
-//! API requests within a project's namespace. Objects are plain JSON.
+//! API requests within a project's namespace.  
 
-mod kind;
 mod locate;
-pub(crate) mod pods;
 pub(crate) mod refusals;
 mod session;
 mod watch;
@@ -13,17 +11,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use corten_admin_api::routes::REPOSITORIES;
+use corten_api::api::core::v1::ConfigMap;
+use corten_api::meta::{APIGroupList, APIResourceList, ListMeta, ObjectMeta};
 use corten_client::{Connection, RequestError};
 use futures::{StreamExt, TryStreamExt};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::Request;
+use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
-use crate::json::{is_terminating, items, name, text};
-use crate::translate::{Scope, names};
-pub(crate) use kind::Kind;
+use crate::names;
+use crate::object::{Kind, Object, pods};
+use crate::translate::Scope;
 pub(crate) use session::exit_code;
 pub(crate) use watch::Watcher;
 
@@ -44,7 +45,30 @@ pub(crate) struct Cluster {
     pub(crate) scope: Scope,
     /// Set once the namespace is known to exist; true if [`Self::ensure_namespace`] has created it.
     is_namespace_new: Arc<OnceCell<bool>>,
-    expiry: Arc<OnceCell<Option<Value>>>,
+    expiry: Arc<OnceCell<Option<Object>>>,
+}
+
+#[derive(Deserialize)]
+struct List<T> {
+    #[serde(default)]
+    metadata: ListMeta,
+    items: Option<Vec<T>>,
+}
+
+/// An object of any kind.
+#[derive(Deserialize)]
+struct Partial {
+    #[serde(default)]
+    metadata: ObjectMeta,
+}
+
+/// What the cluster's registry says about an image.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ImageLocation {
+    #[serde(default)]
+    is_local: bool,
+    digest: Option<String>,
 }
 
 impl Cluster {
@@ -60,7 +84,7 @@ impl Cluster {
     }
 
     /// Returns the Job whose deletion removes the project, if that is a preview. It is read once.
-    pub(crate) async fn expiry(&self) -> anyhow::Result<Option<&Value>> {
+    pub(crate) async fn expiry(&self) -> anyhow::Result<Option<&Object>> {
         if !self.scope.is_shared() {
             return Ok(None);
         }
@@ -69,10 +93,10 @@ impl Cluster {
     }
 
     /// Returns the namespace. If it is being deleted, waits until it is gone.
-    pub(crate) async fn active_namespace(&self) -> anyhow::Result<Option<Value>> {
+    pub(crate) async fn active_namespace(&self) -> anyhow::Result<Option<Object>> {
         let mut namespace = self.get(Kind::Namespace, &self.namespace).await?;
-        if namespace.take_if(|namespace| is_terminating(namespace)).is_some() {
-            self.wait_until_gone(Kind::Namespace, |object| name(object) == self.namespace).await?;
+        if namespace.take_if(|namespace| namespace.is_terminating()).is_some() {
+            self.wait_until_gone(Kind::Namespace, |object| object.name() == self.namespace).await?;
         }
         Ok(namespace)
     }
@@ -81,7 +105,7 @@ impl Cluster {
     pub(crate) async fn ensure_namespace(&self) -> anyhow::Result<()> {
         let create = async || match self.active_namespace().await? {
             Some(_) => Ok(false),
-            None => self.apply(&self.scope.namespace_object()).await.map(|_| true),
+            None => self.apply(&self.scope.namespace_object()?).await.map(|_| true),
         };
         self.is_namespace_new.get_or_try_init(create).await.map(drop)
     }
@@ -104,13 +128,13 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn get(&self, kind: Kind, name: &str) -> anyhow::Result<Option<Value>> {
+    pub(crate) async fn get(&self, kind: Kind, name: &str) -> anyhow::Result<Option<Object>> {
         let response = self.api.request(self.request(kind).get(name, &kube::api::GetParams::default())?).await;
         optional(response).with_context(|| format!("cannot read {} {name}", kind.name()))
     }
 
     /// Lists the project's objects of these kinds.
-    pub(crate) async fn list(&self, kinds: &[Kind]) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn list(&self, kinds: &[Kind]) -> anyhow::Result<Vec<Object>> {
         let list = async |&kind: &Kind| {
             self.search(kind, Some(&self.namespace), &ListParams::default().labels(&self.selector(kind))).await
         };
@@ -123,35 +147,32 @@ impl Cluster {
         kind: Kind,
         namespace: Option<&str>,
         params: &ListParams,
-    ) -> anyhow::Result<(Vec<Value>, String)> {
+    ) -> anyhow::Result<(Vec<Object>, String)> {
         let request = Request::new(kind.path(namespace)).list(params)?;
-        let list: Value = self.api.request(request).await.with_context(|| format!("cannot list {}", kind.plural()))?;
-        let mut objects = items(&list["items"]).to_vec();
-        for object in &mut objects {
-            object["apiVersion"] = kind.api_version().into();
-            object["kind"] = kind.name().into();
-        }
-        Ok((objects, text(&list["metadata"]["resourceVersion"]).to_owned()))
+        let list: List<Value> =
+            self.api.request(request).await.with_context(|| format!("cannot list {}", kind.plural()))?;
+        let objects = list.items.into_iter().flatten().map(|item| Object::new(with_kind(item, kind)));
+        Ok((objects.collect::<anyhow::Result<_>>()?, list.metadata.resource_version.unwrap_or_default()))
     }
 
-    /// Returns an object in the namespace that matches, of any owner and of any kind that the server stores.
-    pub(crate) async fn find_any(&self, matches: impl Fn(&Value) -> bool) -> anyhow::Result<Option<Value>> {
-        let groups = self.read::<Value>("/apis").await?;
-        let versions = items(&groups["groups"]).iter().map(|group| text(&group["preferredVersion"]["groupVersion"]));
-        for root in ["/api/v1".to_owned()].into_iter().chain(versions.map(|version| format!("/apis/{version}"))) {
-            for resource in items(&self.read::<Value>(&root).await?["resources"]) {
-                let allows = |verb: &str| items(&resource["verbs"]).iter().any(|allowed| allowed == verb);
-                if resource["namespaced"] != true || !allows("list") || !allows("delete") {
+    /// Returns the kind and name of an object in the namespace that matches, of any owner and of any kind that the
+    /// server stores.
+    pub(crate) async fn find_any(
+        &self,
+        matches: impl Fn(&str, &ObjectMeta) -> bool,
+    ) -> anyhow::Result<Option<(String, String)>> {
+        let groups = self.read::<APIGroupList>("/apis").await?.groups.into_iter();
+        let roots = groups.filter_map(|group| Some(format!("/apis/{}", group.preferred_version?.group_version)));
+        for root in ["/api/v1".to_owned()].into_iter().chain(roots) {
+            for resource in self.read::<APIResourceList>(&root).await?.resources {
+                let allows = |verb: &str| resource.verbs.iter().any(|allowed| allowed == verb);
+                if !resource.namespaced || !allows("list") || !allows("delete") {
                     continue;
                 }
-                let list = self
-                    .read::<Value>(&format!("{root}/namespaces/{}/{}", self.namespace, text(&resource["name"])))
-                    .await?;
-                for mut object in items(&list["items"]).iter().cloned() {
-                    object["kind"] = resource["kind"].clone();
-                    if matches(&object) {
-                        return Ok(Some(object));
-                    }
+                let list: List<Partial> =
+                    self.read(&format!("{root}/namespaces/{}/{}", self.namespace, resource.name)).await?;
+                if let Some(found) = list.items.into_iter().flatten().find(|it| matches(&resource.kind, &it.metadata)) {
+                    return Ok(Some((resource.kind, found.metadata.name.unwrap_or_default())));
                 }
             }
         }
@@ -163,40 +184,51 @@ impl Cluster {
     }
 
     /// Applies an object on the server, and returns the result.
-    pub(crate) async fn apply(&self, object: &Value) -> anyhow::Result<Value> {
-        let mut object = object.clone();
-        if Kind::of(&object) != Kind::Namespace
+    pub(crate) async fn apply(&self, object: &Object) -> anyhow::Result<Object> {
+        let mut json = object.json().clone();
+        if object.kind() != Kind::Namespace
             && let Some(expiry) = self.expiry().await?
         {
-            object["metadata"]["ownerReferences"] = owned_by(expiry);
+            json["metadata"]["ownerReferences"] = expiry.as_owner();
         }
-        self.patch(&object, &PatchParams::apply(names::MANAGER).force(), &Patch::Apply(&object)).await
+        self.patch(object, &PatchParams::apply(names::MANAGER).force(), &Patch::Apply(&json)).await
     }
 
     /// Creates an object that must not exist, and returns the result.
-    pub(crate) async fn create(&self, object: &Value) -> anyhow::Result<Value> {
-        let kind = Kind::of(object);
+    pub(crate) async fn create(&self, object: &Object) -> anyhow::Result<Object> {
+        let kind = object.kind();
         let request = self.request(kind).create(&PostParams::default(), serde_json::to_vec(object)?)?;
         let response = self.api.request(request).await;
         if response.is_ok() {
             let _ = self.is_namespace_new.set(false);
         }
-        response.with_context(|| format!("cannot create {} {}", kind.name(), name(object)))
+        response.with_context(|| format!("cannot create {} {}", kind.name(), object.name()))
     }
 
     /// Has the server validate an object, and returns what it would store.
-    pub(crate) async fn dry_run(&self, object: &Value) -> anyhow::Result<Value> {
-        self.patch(object, &PatchParams::apply(names::MANAGER).force().dry_run(), &Patch::Apply(object)).await
+    pub(crate) async fn dry_run(&self, object: &Object) -> anyhow::Result<Object> {
+        self.patch(object, &PatchParams::apply(names::MANAGER).force().dry_run(), &Patch::Apply(object.json())).await
     }
 
     /// Returns an object of the project with the fields of `body`.
-    pub(crate) fn object(&self, kind: Kind, name: &str, mut body: Value) -> Value {
-        body["apiVersion"] = kind.api_version().into();
-        body["kind"] = kind.name().into();
+    pub(crate) fn object(&self, kind: Kind, name: &str, mut body: Value) -> anyhow::Result<Object> {
         body["metadata"]["name"] = name.into();
         body["metadata"]["labels"][names::MANAGED_BY] = names::MANAGER.into();
         body["metadata"]["labels"][names::PROJECT] = self.project.as_str().into();
-        body
+        Object::new(with_kind(body, kind))
+    }
+
+    /// Reads a ConfigMap with the commands' own state. It is empty if there is none.
+    pub(crate) async fn read_record(&self, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
+        let record = self.get(Kind::ConfigMap, &self.scope.record(name)).await?;
+        Ok(record.and_then(|record| record.typed::<ConfigMap>()?.data.clone()).unwrap_or_default())
+    }
+
+    /// Replaces such a record, or deletes it if `data` is empty. It has no project label, so nothing prunes it.
+    pub(crate) async fn write_record(&self, name: &str, data: &BTreeMap<String, String>) -> anyhow::Result<()> {
+        let body = json!({"metadata": {"name": self.scope.record(name)}, "data": data});
+        let record = Object::new(with_kind(body, Kind::ConfigMap))?;
+        if data.is_empty() { self.delete(&record).await } else { self.apply(&record).await.map(drop) }
     }
 
     /// Asks the cluster's registry about an image. Returns `None` if the name is of another registry, and otherwise
@@ -204,37 +236,37 @@ impl Cluster {
     pub(crate) async fn resolve_image(&self, image: &str) -> anyhow::Result<Option<Option<String>>> {
         let query = [("image", Some(image)), ("namespace", Some(&self.namespace))];
         // A server of an earlier release has no such route and no role for it, or ignores the parameters.
-        let response = match self.api.json::<Value>(http::Method::GET, REPOSITORIES.path(), &query).await {
+        let response = match self.api.json::<ImageLocation>(http::Method::GET, REPOSITORIES.path(), &query).await {
             Err(RequestError::Refused { code: 403, is_unknown_route: true, .. }) => Ok(None),
             other => optional(other),
         };
         let found = response.with_context(|| format!("cannot look for {image} in the cluster's registry"))?;
-        Ok(found.filter(|found| found["isLocal"] == true).map(|found| found["digest"].as_str().map(str::to_owned)))
+        Ok(found.filter(|found| found.is_local).map(|found| found.digest))
     }
 
-    pub(crate) async fn merge(&self, object: &Value, patch: &Value) -> anyhow::Result<()> {
+    pub(crate) async fn merge(&self, object: &Object, patch: &Value) -> anyhow::Result<()> {
         self.patch(object, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
     }
 
-    async fn patch(&self, object: &Value, params: &PatchParams, patch: &Patch<&Value>) -> anyhow::Result<Value> {
-        let (kind, name) = (Kind::of(object), name(object));
+    async fn patch(&self, object: &Object, params: &PatchParams, patch: &Patch<&Value>) -> anyhow::Result<Object> {
+        let (kind, name) = (object.kind(), object.name());
         let response = self.api.request(self.request(kind).patch(name, params, patch)?).await;
         response.with_context(|| format!("cannot apply {} {name}", kind.name()))
     }
 
     /// Deletes an object and, in the background, its dependents.
-    pub(crate) async fn delete(&self, object: &Value) -> anyhow::Result<()> {
+    pub(crate) async fn delete(&self, object: &Object) -> anyhow::Result<()> {
         self.delete_with(object, &DeleteParams::background()).await
     }
 
-    pub(crate) async fn delete_with(&self, object: &Value, params: &DeleteParams) -> anyhow::Result<()> {
-        let (kind, name) = (Kind::of(object), name(object));
+    pub(crate) async fn delete_with(&self, object: &Object, params: &DeleteParams) -> anyhow::Result<()> {
+        let (kind, name) = (object.kind(), object.name());
         let response = self.api.request(self.request(kind).delete(name, params)?).await;
         optional::<IgnoredAny>(response).map(drop).with_context(|| format!("cannot delete {} {name}", kind.name()))
     }
 
     /// Waits until none of the project's objects of a kind matches.
-    pub(crate) async fn wait_until_gone(&self, kind: Kind, matches: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_gone(&self, kind: Kind, matches: impl Fn(&Object) -> bool) -> anyhow::Result<()> {
         let is_gone = |watcher: &Watcher| Ok((!watcher.objects(kind).any(&matches)).then_some(()));
         Watcher::start(self, &[kind]).await?.until(is_gone).await
     }
@@ -243,18 +275,18 @@ impl Cluster {
     /// their grace period, which it returns. This uses only the observed time, because the clock may be wrong.
     pub(crate) async fn wait_until_stopped(
         &self,
-        matches: impl Fn(&Value) -> bool,
+        matches: impl Fn(&Object) -> bool,
         patience: Duration,
-    ) -> anyhow::Result<Vec<Value>> {
+    ) -> anyhow::Result<Vec<Object>> {
         let mut watcher = Watcher::start(self, &[Kind::Pod]).await?;
         let mut terminating_since: BTreeMap<String, Instant> = BTreeMap::new();
         let has_stopped = |watcher: &Watcher| {
-            let remaining: Vec<Value> = watcher.objects(Kind::Pod).filter(|pod| matches(pod)).cloned().collect();
-            for pod in remaining.iter().filter(|pod| is_terminating(pod)) {
-                terminating_since.entry(name(pod).to_owned()).or_insert_with(Instant::now);
+            let remaining: Vec<Object> = watcher.objects(Kind::Pod).filter(|pod| matches(pod)).cloned().collect();
+            for pod in remaining.iter().filter(|pod| pod.is_terminating()) {
+                terminating_since.entry(pod.name().to_owned()).or_insert_with(Instant::now);
             }
-            let is_stuck = |pod: &Value| {
-                terminating_since.get(name(pod)).is_some_and(|since| pods::is_stuck(pod, since.elapsed(), patience))
+            let is_stuck = |pod: &Object| {
+                terminating_since.get(pod.name()).is_some_and(|since| pods::is_stuck(pod, since.elapsed(), patience))
             };
             Ok(remaining.iter().all(is_stuck).then_some(remaining))
         };
@@ -262,18 +294,18 @@ impl Cluster {
     }
 
     /// Like [`Self::wait_until_stopped`], with a warning for each pod that is left behind on a node that is down.
-    pub(crate) async fn wait_or_leave(&self, matches: impl Fn(&Value) -> bool) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn wait_or_leave(&self, matches: impl Fn(&Object) -> bool) -> anyhow::Result<Vec<Object>> {
         let left = self.wait_until_stopped(matches, LEAVE_AFTER).await?;
         left.iter().for_each(|pod| eprintln!("warning: {}", pods::describe_stuck(pod)));
         Ok(left)
     }
 
     /// Deletes Deployments and Jobs, and waits for their pods. Returns those that are left behind.
-    pub(crate) async fn delete_workloads(&self, workloads: &[&Value]) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn delete_workloads(&self, workloads: &[&Object]) -> anyhow::Result<Vec<Object>> {
         for workload in workloads {
             self.delete(workload).await?;
         }
-        self.wait_or_leave(|pod| workloads.iter().any(|workload| pods::belongs_to(pod, name(workload)))).await
+        self.wait_or_leave(|pod| workloads.iter().any(|workload| pods::belongs_to(pod, workload.name()))).await
     }
 }
 
@@ -284,9 +316,10 @@ pub(crate) async fn concurrently<T>(
     futures::stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await
 }
 
-/// Returns the `ownerReferences` of an object that is deleted with `owner`.
-pub(crate) fn owned_by(owner: &Value) -> Value {
-    json!([{"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": name(owner), "uid": owner["metadata"]["uid"]}])
+fn with_kind(mut object: Value, kind: Kind) -> Value {
+    object["apiVersion"] = kind.api_version().into();
+    object["kind"] = kind.name().into();
+    object
 }
 
 fn optional<T>(response: Result<T, RequestError>) -> Result<Option<T>, RequestError> {

@@ -6,10 +6,9 @@ use std::time::Duration;
 use futures::stream::{self, LocalBoxStream, SelectAll};
 use futures::{FutureExt, StreamExt};
 use kube::api::{ListParams, WatchEvent, WatchParams};
-use serde_json::Value;
 
-use super::{Cluster, Kind, RECHECK};
-use crate::json::name;
+use super::{Cluster, RECHECK};
+use crate::object::{Kind, Object};
 
 /// Delay before listing again after a watch has ended.
 const RELIST_DELAY: Duration = Duration::from_millis(500);
@@ -17,14 +16,14 @@ const RELIST_DELAY: Duration = Duration::from_millis(500);
 const MAX_FAILURES: u32 = 60;
 
 pub(crate) struct Watcher {
-    objects: BTreeMap<Kind, BTreeMap<String, Value>>,
+    objects: BTreeMap<Kind, BTreeMap<String, Object>>,
     changes: SelectAll<LocalBoxStream<'static, anyhow::Result<(Kind, Change)>>>,
 }
 
 enum Change {
-    List(Vec<Value>),
-    Apply(Value),
-    Delete(Value),
+    List(Vec<Object>),
+    Apply(Object),
+    Delete(Object),
 }
 
 impl Watcher {
@@ -45,11 +44,11 @@ impl Watcher {
         Ok(watcher)
     }
 
-    pub(crate) fn objects(&self, kind: Kind) -> impl Iterator<Item = &Value> {
+    pub(crate) fn objects(&self, kind: Kind) -> impl Iterator<Item = &Object> {
         self.objects.get(&kind).into_iter().flat_map(BTreeMap::values)
     }
 
-    pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Value> {
+    pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Object> {
         self.objects.get(&kind)?.get(name)
     }
 
@@ -87,10 +86,10 @@ impl Watcher {
         let objects = self.objects.entry(kind).or_default();
         match change {
             Change::List(list) => {
-                *objects = list.into_iter().map(|object| (name(&object).to_owned(), object)).collect();
+                *objects = list.into_iter().map(|object| (object.name().to_owned(), object)).collect();
             }
-            Change::Apply(object) => drop(objects.insert(name(&object).to_owned(), object)),
-            Change::Delete(object) => drop(objects.remove(name(&object))),
+            Change::Apply(object) => drop(objects.insert(object.name().to_owned(), object)),
+            Change::Delete(object) => drop(objects.remove(object.name())),
         }
     }
 }
@@ -99,7 +98,7 @@ impl Watcher {
 struct Source {
     cluster: Cluster,
     kind: Kind,
-    events: LocalBoxStream<'static, kube::Result<WatchEvent<Value>>>,
+    events: LocalBoxStream<'static, kube::Result<WatchEvent<Object>>>,
 }
 
 impl Source {

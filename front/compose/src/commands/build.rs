@@ -5,7 +5,7 @@ use clap::Args;
 
 use super::up::build;
 use super::{Invocation, warn};
-use crate::cluster::Kind;
+use crate::object::Kind;
 
 #[derive(Args)]
 pub(super) struct Arguments {

@@ -51,7 +51,7 @@ pub(super) fn manifests(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         },
     )?;
     warn(&manifests.warnings);
-    let objects: Vec<&Value> = manifests.objects().collect();
+    let objects: Vec<&Value> = manifests.objects().map(crate::object::Object::json).collect();
     match arguments.format {
         Format::Yaml => print(arguments, &objects),
         Format::Json => print(arguments, &[&json!({"apiVersion": "v1", "kind": "List", "items": objects})]),

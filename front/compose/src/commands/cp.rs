@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use corten_platform::{duplicate, file_mode};
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{exec, stdio};
 use crate::cluster::Cluster;
-use crate::json::name;
+use crate::object::Object;
 use crate::paths::{is_path, with_slashes};
 
 /// Stands for a tar archive on standard input or output.
@@ -209,8 +208,8 @@ struct Container<'a> {
 
 impl<'a> Container<'a> {
     /// Works as root, as Docker does, if the pod allows it.
-    async fn open(cluster: &'a Cluster, pod: &'a Value) -> anyhow::Result<Self> {
-        let own = Self { cluster, pod: name(pod), user: None };
+    async fn open(cluster: &'a Cluster, pod: &'a Object) -> anyhow::Result<Self> {
+        let own = Self { cluster, pod: pod.name(), user: None };
         own.test("-d", "/").await.context("`cp` needs `test` and `tar` in the image")?;
         if exec::runs_as(pod, "0") {
             return Ok(own);

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use corten_api::meta::ObjectMeta;
 use kube::api::ListParams;
-use serde_json::Value;
 
 use super::live::Settings;
 use super::up::{prune, pulled};
 use super::{Invocation, bind_record, stop};
-use crate::cluster::{Cluster, Kind, pods};
-use crate::json::{items, label, name, text};
+use crate::cluster::Cluster;
 use crate::load;
-use crate::translate::{claim_name, names};
+use crate::names;
+use crate::object::{Kind, Object, entry, pods, text};
+use crate::translate::claim_name;
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -37,7 +38,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         // The project may have created a volume before the file declared it external.
         let mut claims = cluster.list(&[Kind::Claim]).await?;
         claims.retain(|claim| {
-            external.iter().all(|(key, volume)| claim_name(&cluster.scope, key, volume) != name(claim))
+            external.iter().all(|(key, volume)| claim_name(&cluster.scope, key, volume) != claim.name())
         });
         (cluster, claims)
     } else {
@@ -48,7 +49,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         let ids = invocation.select_existing(&cluster, &workloads, &arguments.services)?;
         return remove_services(arguments, &cluster, &workloads, ids, claims).await;
     }
-    let workloads: Vec<&Value> = workloads.iter().collect();
+    let workloads: Vec<&Object> = workloads.iter().collect();
     if arguments.volumes {
         bind_record::delete(&cluster).await?;
         pulled::delete(&cluster).await?;
@@ -69,17 +70,17 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
             stop::delete_workload(&cluster, workload, arguments.timeout).await?;
         }
         left.extend(cluster.delete_workloads(&group).await?);
-        group.iter().for_each(|workload| eprintln!("{}: removed", name(workload)));
+        group.iter().for_each(|workload| eprintln!("{}: removed", workload.name()));
     }
     let kinds = [Kind::ReplicaSet, Kind::Pod, Kind::Ingress, Kind::Service, Kind::Secret, Kind::ConfigMap];
     for object in cluster.list(&kinds).await? {
         cluster.delete(&object).await?;
     }
-    left.extend(cluster.wait_or_leave(|pod| left.iter().all(|known| name(known) != name(pod))).await?);
+    left.extend(cluster.wait_or_leave(|pod| left.iter().all(|known| known.name() != pod.name())).await?);
     if let Some(pod) = left.first() {
         // The pod may still run, and a terminating namespace or volume would block the next `up`.
         anyhow::ensure!(claims.is_empty(), "the volumes are kept, because {}", pods::describe_stuck(pod));
-        eprintln!("namespace {}: kept for Pod {}", cluster.namespace, name(pod));
+        eprintln!("namespace {}: kept for Pod {}", cluster.namespace, pod.name());
         return Ok(());
     }
     for policy in cluster.list(&[Kind::Policy]).await? {
@@ -87,34 +88,35 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     }
     for claim in &claims {
         cluster.delete(claim).await?;
-        eprintln!("volume {}: removed", name(claim));
+        eprintln!("volume {}: removed", claim.name());
     }
-    let is_deleted = |claim: &Value| claims.iter().any(|deleted| name(deleted) == name(claim));
+    let is_deleted = |name: &str| claims.iter().any(|deleted| deleted.name() == name);
     if arguments.volumes
         && let Some(expiry) = cluster.expiry().await?
     {
         cluster.delete(expiry).await?;
     }
     remove_namespace(&cluster, is_deleted).await?;
-    cluster.wait_until_gone(Kind::Claim, is_deleted).await
+    cluster.wait_until_gone(Kind::Claim, |claim| is_deleted(claim.name())).await
 }
 
 /// Removes the named services and their dependents, and those of `claims` that only they mount.
 async fn remove_services(
     arguments: &Arguments,
     cluster: &Cluster,
-    workloads: &[Value],
+    workloads: &[Object],
     mut ids: BTreeSet<String>,
-    mut claims: Vec<Value>,
+    mut claims: Vec<Object>,
 ) -> anyhow::Result<()> {
-    let is_dependent = |workload: &Value, ids: &BTreeSet<String>| {
-        Settings::read(workload)
-            .is_ok_and(|settings| workloads.iter().any(|other| ids.contains(name(other)) && settings.depends_on(other)))
+    let is_dependent = |workload: &Object, ids: &BTreeSet<String>| {
+        Settings::read(workload).is_ok_and(|settings| {
+            workloads.iter().any(|other| ids.contains(other.name()) && settings.depends_on(other))
+        })
     };
-    while let Some(next) = workloads.iter().find(|other| !ids.contains(name(other)) && is_dependent(other, &ids)) {
-        ids.insert(name(next).to_owned());
+    while let Some(next) = workloads.iter().find(|other| !ids.contains(other.name()) && is_dependent(other, &ids)) {
+        ids.insert(next.name().to_owned());
     }
-    let (removed, kept): (Vec<&Value>, Vec<&Value>) = workloads.iter().partition(|other| ids.contains(name(other)));
+    let (removed, kept): (Vec<&Object>, Vec<&Object>) = workloads.iter().partition(|other| ids.contains(other.name()));
     bind_record::update(cluster, &removed).await?;
     for group in stop::order(removed.clone()) {
         for workload in &group {
@@ -123,35 +125,35 @@ async fn remove_services(
         prune::remove_orphans(cluster, &group).await?;
     }
     let pods = cluster.list(&[Kind::Pod]).await?;
-    let mounts = |pod: &Value, claim: &Value| pods::claims(pod).any(|mounted| mounted == name(claim));
-    claims.retain(|claim| removed.iter().any(|workload| mounts(&workload["spec"]["template"], claim)));
+    let mounts = |pod: &Object, claim: &Object| pods::claims(pod).any(|mounted| mounted == claim.name());
+    claims.retain(|claim| removed.iter().any(|workload| mounts(workload, claim)));
     for claim in &claims {
-        let templates = kept.iter().map(|workload| &workload["spec"]["template"]);
-        if let Some(user) = templates.chain(&pods).find(|pod| mounts(pod, claim)) {
-            eprintln!("volume {}: kept for {}", name(claim), pods::service(user));
+        if let Some(user) = kept.iter().copied().chain(&pods).find(|pod| mounts(pod, claim)) {
+            eprintln!("volume {}: kept for {}", claim.name(), pods::service(user));
             continue;
         }
         cluster.delete(claim).await?;
-        cluster.wait_until_gone(Kind::Claim, |other| name(other) == name(claim)).await?;
-        eprintln!("volume {}: removed", name(claim));
+        cluster.wait_until_gone(Kind::Claim, |other| other.name() == claim.name()).await?;
+        eprintln!("volume {}: removed", claim.name());
     }
     Ok(())
 }
 
 /// Deletes the namespace if `up` created it and it holds neither volumes nor other owners' objects.
-async fn remove_namespace(cluster: &Cluster, is_deleted: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
-    let is_ours = |object: &Value| label(object, names::PROJECT) == cluster.project;
-    let Some(namespace) = cluster.get(Kind::Namespace, &cluster.namespace).await?.filter(is_ours) else {
+async fn remove_namespace(cluster: &Cluster, is_deleted: impl Fn(&str) -> bool) -> anyhow::Result<()> {
+    let is_ours = |metadata: &ObjectMeta| entry(&metadata.labels, names::PROJECT) == cluster.project;
+    let Some(namespace) = cluster.get(Kind::Namespace, &cluster.namespace).await?.filter(|it| is_ours(it.metadata()))
+    else {
         return Ok(());
     };
-    let is_kept = |object: &Value| match (text(&object["kind"]), name(object)) {
-        ("PersistentVolumeClaim", _) => !is_ours(object) || !is_deleted(object),
+    let is_kept = |kind: &str, metadata: &ObjectMeta| match (kind, text(&metadata.name)) {
+        ("PersistentVolumeClaim", name) => !is_ours(metadata) || !is_deleted(name),
         // The cluster creates these.
         ("Event" | "Endpoints", _) | ("ConfigMap", "kube-root-ca.crt") | ("ServiceAccount", "default") => false,
-        _ => !is_ours(object) && items(&object["metadata"]["ownerReferences"]).is_empty(),
+        _ => !is_ours(metadata) && metadata.owner_references.as_ref().is_none_or(Vec::is_empty),
     };
     let reason = match cluster.find_any(is_kept).await {
-        Ok(object) => object.map(|object| format!(" for {} {}", text(&object["kind"]), name(&object))),
+        Ok(found) => found.map(|(kind, name)| format!(" for {kind} {name}")),
         Err(error) => Some(format!(": {error:#}")),
     };
     if let Some(reason) = reason {
@@ -159,5 +161,5 @@ async fn remove_namespace(cluster: &Cluster, is_deleted: impl Fn(&Value) -> bool
         return Ok(());
     }
     cluster.delete(&namespace).await?;
-    cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await
+    cluster.wait_until_gone(Kind::Namespace, |object| object.name() == cluster.namespace).await
 }

@@ -5,11 +5,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use serde_json::Value;
 
 use super::stdio;
-use crate::cluster::{Cluster, Kind, pods};
-use crate::json::{is_terminating, name, number};
+use crate::cluster::Cluster;
+use crate::object::{Kind, Object, pods};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -45,15 +44,15 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
     let pod = replicas.iter().find(|pod| pods::is_ready(pod)).unwrap_or(&replicas[0]);
     let user = arguments.user.as_deref().filter(|user| !user.is_empty() && !runs_as(pod, user));
     let tty = !arguments.no_tty && stdin().is_terminal() && stdout().is_terminal();
-    let process = cluster.exec(name(pod), &wrap(arguments, command)?, user, tty).await?;
+    let process = cluster.exec(pod.name(), &wrap(arguments, command)?, user, tty).await?;
     Ok(stdio::relay(process, tty).await?.map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
 /// Returns the running pods of a service, or the one with this index. There is at least one.
-pub(super) async fn replicas(cluster: &Cluster, service: &str, index: Option<usize>) -> anyhow::Result<Vec<Value>> {
+pub(super) async fn replicas(cluster: &Cluster, service: &str, index: Option<usize>) -> anyhow::Result<Vec<Object>> {
     let mut running = cluster.list(&[Kind::Pod]).await?;
     let selection = [service.to_owned()];
-    running.retain(|pod| pods::is_selected(pod, &selection) && pods::is_running(pod) && !is_terminating(pod));
+    running.retain(|pod| pods::is_selected(pod, &selection) && pods::is_running(pod) && !pod.is_terminating());
     ensure!(!running.is_empty(), "service {service} is not running");
     let Some(index) = index else { return Ok(running) };
     let pod =
@@ -83,10 +82,9 @@ fn wrap(arguments: &Arguments, command: &[String]) -> anyhow::Result<Vec<String>
 }
 
 /// Returns whether a container runs as this user already, so that a node of any release can run the command.
-pub(super) fn runs_as(pod: &Value, user: &str) -> bool {
-    let actual = &pods::status(pod)["user"]["linux"];
-    let uid = number(&actual["uid"]);
-    let gid = number(&actual["gid"]);
+pub(super) fn runs_as(pod: &Object, user: &str) -> bool {
+    let Some(actual) = pods::status(pod).and_then(|status| status.user.as_ref()?.linux.as_ref()) else { return false };
+    let (uid, gid) = (actual.uid, actual.gid);
     let numeric = user.split(':').map(|part| if part == "root" { "0" } else { part }).collect::<Vec<_>>().join(":");
-    actual.is_object() && (numeric == uid.to_string() || numeric == format!("{uid}:{gid}"))
+    numeric == uid.to_string() || numeric == format!("{uid}:{gid}")
 }

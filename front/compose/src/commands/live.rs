@@ -8,9 +8,11 @@ use corten_api::well_known::{FINISHED_PODS_ANNOTATION, REPLACED_PODS_ANNOTATION}
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Kind, pods};
-use crate::json::{annotation, clean, condition, is_terminating, label, name, number};
-use crate::translate::{Condition, Dependency, Manifests, Placement, VolumeGroup, Workload, names};
+use crate::cluster::Cluster;
+use crate::json::clean;
+use crate::names;
+use crate::object::{Kind, Object, pods};
+use crate::translate::{Condition, Dependency, Manifests, Placement, VolumeGroup, Workload};
 
 /// Annotation of a Deployment or Job with its [`Settings`] as JSON.
 pub(super) const SETTINGS: &str = "compose.corten.dev/rollout";
@@ -32,7 +34,7 @@ pub(super) struct Settings {
     depends_on: Vec<StoredDependency>,
     /// The LoadBalancer Services that `stop` has deleted to free their ports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) released: Vec<Value>,
+    pub(super) released: Vec<Object>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -55,7 +57,7 @@ impl Settings {
         Self {
             version: VERSION,
             replicas: workload.replicas,
-            strategy: workload.object["spec"]["strategy"].clone(),
+            strategy: workload.object.spec_json()["strategy"].clone(),
             is_stateless: workload.is_stateless,
             must_complete: workload.must_complete,
             restarts: workload.restarts,
@@ -66,15 +68,14 @@ impl Settings {
     }
 
     /// Reads the settings of a Deployment or Job. One from an earlier release has none, and gets defaults.
-    pub(super) fn read(object: &Value) -> anyhow::Result<Self> {
-        let spec = &object["spec"];
-        let replicas = number(&spec[if Kind::of(object) == Kind::Job { "completions" } else { "replicas" }]);
-        let mut settings = match annotation(object, SETTINGS) {
+    pub(super) fn read(object: &Object) -> anyhow::Result<Self> {
+        let (spec, replicas) = (object.spec_json(), object.scale());
+        let mut settings = match object.annotation(SETTINGS) {
             "" => Self { version: VERSION, replicas: 1, strategy: spec["strategy"].clone(), ..Self::default() },
             text => {
                 let settings = serde_json::from_str(text).ok().filter(|settings: &Self| settings.version == VERSION);
                 settings.with_context(|| {
-                    format!("the annotation {SETTINGS} of {} is invalid or of a later release: run `up`", name(object))
+                    format!("the annotation {SETTINGS} of {} is invalid or of a later release: run `up`", object.name())
                 })?
             }
         };
@@ -90,34 +91,30 @@ impl Settings {
     }
 
     /// Returns whether a Deployment or Job is one of the dependencies.
-    pub(super) fn depends_on(&self, workload: &Value) -> bool {
-        self.depends_on.iter().any(|dependency| pods::is_of(&workload["spec"]["template"], &dependency.service))
+    pub(super) fn depends_on(&self, workload: &Object) -> bool {
+        self.depends_on.iter().any(|dependency| pods::is_of(workload, &dependency.service))
     }
 }
 
 /// Returns the project's workloads and their network objects.
-pub(super) async fn objects(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+pub(super) async fn objects(cluster: &Cluster) -> anyhow::Result<Vec<Object>> {
     let mut objects = cluster.list(&[&[Kind::Deployment, Kind::Job][..], &NETWORK_KINDS].concat()).await?;
-    objects.retain(|object| !is_terminating(object));
+    objects.retain(|object| !object.is_terminating());
     Ok(objects)
 }
 
-/// Returns the Deployment or Job of a service; null if there is none.
-pub(super) fn workload_of<'a>(workloads: &'a [Value], service: &str) -> &'a Value {
-    workloads.iter().find(|workload| pods::is_of(&workload["spec"]["template"], service)).unwrap_or(&Value::Null)
-}
-
-pub(super) fn is_workload(object: &Value) -> bool {
-    matches!(Kind::of(object), Kind::Deployment | Kind::Job)
+/// Returns the Deployment or Job of a service.
+pub(super) fn workload_of<'a>(workloads: &'a [Object], service: &str) -> Option<&'a Object> {
+    workloads.iter().find(|workload| pods::is_of(workload, service))
 }
 
 /// Returns the manifests that run the services of these objects, also those that are stopped.
-pub(super) fn manifests(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<Manifests> {
-    let workloads = objects.iter().filter(|object| is_workload(object)).map(|object| workload(object, objects));
-    let is_shared = |object: &&Value| label(object, names::SERVICE).is_empty() && !is_workload(object);
+pub(super) fn manifests(cluster: &Cluster, objects: &[Object]) -> anyhow::Result<Manifests> {
+    let workloads = objects.iter().filter(|object| object.is_workload()).map(|object| workload(object, objects));
+    let is_shared = |object: &&Object| object.label(names::SERVICE).is_empty() && !object.is_workload();
     Ok(Manifests {
-        namespace: cluster.scope.namespace_object(),
-        shared: objects.iter().filter(is_shared).map(portable).collect(),
+        namespace: cluster.scope.namespace_object()?,
+        shared: all_portable(objects.iter().filter(is_shared))?,
         workloads: sort(workloads.collect::<anyhow::Result<_>>()?),
         external: Vec::new(),
         networks: Vec::new(),
@@ -125,22 +122,24 @@ pub(super) fn manifests(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<
     })
 }
 
-fn workload(live: &Value, objects: &[Value]) -> anyhow::Result<Workload> {
+fn workload(live: &Object, objects: &[Object]) -> anyhow::Result<Workload> {
     let settings = Settings::read(live)?;
-    let id = name(live);
-    let mut object = portable(live);
-    if Kind::of(live) == Kind::Job {
-        object["spec"]["suspend"].take();
-    } else {
-        object["spec"]["replicas"] = json!(settings.replicas);
-        object["spec"]["strategy"] = settings.strategy.clone();
-    }
-    let own = objects.iter().filter(|other| !is_workload(other) && label(other, names::SERVICE) == id);
-    let mut network: Vec<Value> = own.map(portable).collect();
+    let id = live.name();
+    let object = portable(live)?.edited(|object| {
+        let spec = &mut object["spec"];
+        if live.kind() == Kind::Job {
+            spec["suspend"].take();
+        } else {
+            (spec["replicas"], spec["strategy"]) = (json!(settings.replicas), settings.strategy.clone());
+        }
+        *object = clean(object.take());
+    })?;
+    let own = objects.iter().filter(|other| !other.is_workload() && other.label(names::SERVICE) == id);
+    let mut network = all_portable(own)?;
     network.retain(|other| {
-        Kind::of(other) != Kind::Service || settings.released.iter().all(|old| name(old) != name(other))
+        other.kind() != Kind::Service || settings.released.iter().all(|old| old.name() != other.name())
     });
-    network.extend(settings.released.into_iter().filter(|released| released["kind"] == Kind::Service.name()));
+    network.extend(settings.released.into_iter().filter(|released| released.kind() == Kind::Service));
     let load = |stored: StoredDependency| Dependency {
         condition: CONDITIONS
             .iter()
@@ -150,13 +149,14 @@ fn workload(live: &Value, objects: &[Value]) -> anyhow::Result<Workload> {
         required: stored.required,
     };
     Ok(Workload {
-        name: pods::service(&live["spec"]["template"]).to_owned(),
+        name: pods::service(live).to_owned(),
         id: id.to_owned(),
-        object: clean(object),
+        stops_first: object.recreates().then_some("it must not run twice"),
+        object,
         network,
         revision: revision(live).to_owned(),
         replicas: settings.replicas,
-        stops_first: (settings.strategy["type"] == "Recreate").then_some("it must not run twice"),
+
         is_stateless: settings.is_stateless,
         must_complete: settings.must_complete,
         restarts: settings.restarts,
@@ -182,14 +182,14 @@ fn sort(mut remaining: Vec<Workload>) -> Vec<Workload> {
 }
 
 /// Returns an object without the fields that the cluster assigns, so that it can be applied or created again.
-pub(super) fn portable(live: &Value) -> Value {
-    let kind = Kind::of(live);
-    let metadata = &live["metadata"];
+pub(super) fn portable(live: &Object) -> anyhow::Result<Object> {
+    let kind = live.kind();
+    let metadata = &live.json()["metadata"];
     let mut object = json!({
         "apiVersion": kind.api_version(),
         "kind": kind.name(),
         "metadata": {"name": metadata["name"], "labels": metadata["labels"], "annotations": metadata["annotations"]},
-        "spec": live["spec"],
+        "spec": live.spec_json(),
     });
     for key in ["deployment.kubernetes.io/revision", REPLACED_PODS_ANNOTATION] {
         object["metadata"]["annotations"][key].take();
@@ -201,7 +201,7 @@ pub(super) fn portable(live: &Value) -> Value {
         {
             spec["template"]["metadata"]["labels"][key].take();
         }
-    } else if kind == Kind::Service && spec["clusterIP"] != "None" {
+    } else if kind == Kind::Service && !live.is_headless() {
         for key in ["clusterIP", "clusterIPs"] {
             spec[key].take();
         }
@@ -209,43 +209,44 @@ pub(super) fn portable(live: &Value) -> Value {
             port["nodePort"].take();
         }
     }
-    clean(object)
+    Object::new(clean(object))
 }
 
-/// Returns the revision of a Deployment, ReplicaSet or Job.
-pub(super) fn revision(workload: &Value) -> &str {
-    annotation(&workload["spec"]["template"], names::REVISION)
+pub(super) fn all_portable<'a>(live: impl IntoIterator<Item = &'a Object>) -> anyhow::Result<Vec<Object>> {
+    live.into_iter().map(portable).collect()
 }
 
-pub(super) fn is_stopped(workload: &Value) -> bool {
-    workload["spec"]["replicas"] == 0 || workload["spec"]["suspend"] == true
+/// Returns the revision of a workload, ReplicaSet or pod.
+pub(super) fn revision(object: &Object) -> &str {
+    object.pod_annotation(names::REVISION)
 }
 
 /// Returns whether a Job has ended, or a Deployment has a container that exited for good. `parts` are pods and
 /// ReplicaSets.
-pub(super) fn has_finished<'a>(workload: &Value, parts: impl IntoIterator<Item = &'a Value>) -> bool {
-    if Kind::of(workload) == Kind::Job {
-        return condition(workload, "Complete").or(condition(workload, "Failed")).is_some();
+pub(super) fn has_finished<'a>(workload: &Object, parts: impl IntoIterator<Item = &'a Object>) -> bool {
+    if workload.kind() == Kind::Job {
+        return workload.condition("Complete").or(workload.condition("Failed")).is_some();
     }
-    let mut own = parts.into_iter().filter(|part| pods::belongs_to(part, name(workload)) && !is_terminating(part));
-    own.any(|part| match Kind::of(part) {
-        Kind::Pod => annotation(part, names::REVISION) == revision(workload) && pods::has_finished(part),
-        _ => {
-            revision(part) == revision(workload) && !part["metadata"]["annotations"][FINISHED_PODS_ANNOTATION].is_null()
-        }
+    let mut own = parts.into_iter().filter(|part| pods::belongs_to(part, workload.name()) && !part.is_terminating());
+    let has_finished_pods = |set: &Object| {
+        set.metadata().annotations.as_ref().is_some_and(|all| all.contains_key(FINISHED_PODS_ANNOTATION))
+    };
+    own.any(|part| {
+        revision(part) == revision(workload)
+            && if part.kind() == Kind::Pod { pods::has_finished(part) } else { has_finished_pods(part) }
     })
 }
 
 /// Returns whether nothing of a service runs or is about to.
-pub(super) fn has_ended(workload: &Value, parts: &[&Value]) -> bool {
+pub(super) fn has_ended(workload: &Object, parts: &[&Object]) -> bool {
     let is_active =
-        |part: &&Value| Kind::of(part) == Kind::Pod && pods::belongs_to(part, name(workload)) && !pods::has_ended(part);
-    (is_stopped(workload) || has_finished(workload, parts.iter().copied())) && !parts.iter().any(is_active)
+        |part: &&Object| part.kind() == Kind::Pod && pods::belongs_to(part, workload.name()) && !pods::has_ended(part);
+    (workload.is_stopped() || has_finished(workload, parts.iter().copied())) && !parts.iter().any(is_active)
 }
 
 /// Returns the names of the workloads of the named services. No names select all.
-pub(super) fn select(cluster: &Cluster, objects: &[Value], services: &[String]) -> anyhow::Result<BTreeSet<String>> {
-    let all = objects.iter().filter(|object| is_workload(object)).map(|object| name(object).to_owned());
+pub(super) fn select(cluster: &Cluster, objects: &[Object], services: &[String]) -> anyhow::Result<BTreeSet<String>> {
+    let all = objects.iter().filter(|object| object.is_workload()).map(|object| object.name().to_owned());
     let all: BTreeSet<String> = all.collect();
     if let Some(service) = services.iter().find(|service| !all.contains(&cluster.scope.name(service))) {
         anyhow::bail!("no such service: {service} is not running in project {}", cluster.project);
@@ -259,34 +260,31 @@ mod tests {
     use crate::translate::tests::convert;
 
     /// Returns the workloads of a file as `up` stores them.
-    fn stored(file: &str) -> Vec<Value> {
-        let store = |mut workload: Workload| {
-            Settings::of(&workload).write(&mut workload.object);
-            workload.object
-        };
+    fn stored(file: &str) -> Vec<Object> {
+        let store = |workload: Workload| workload.object.edited(|json| Settings::of(&workload).write(json)).unwrap();
         convert(file).unwrap().workloads.into_iter().map(store).collect()
     }
 
     #[test]
     fn a_service_starts_with_the_replicas_that_it_had() {
-        let mut object = stored("services: {a: {image: i, scale: 3}}").remove(0);
+        let object = stored("services: {a: {image: i, scale: 3}}").remove(0);
         for (current, expected) in [(0, 3), (5, 5)] {
-            object["spec"]["replicas"] = json!(current);
-            assert_eq!(workload(&object, &[]).unwrap().object["spec"]["replicas"], expected);
+            let object = object.edited(|json| json["spec"]["replicas"] = json!(current)).unwrap();
+            assert_eq!(workload(&object, &[]).unwrap().object.replicas(), Some(expected));
         }
     }
 
     #[test]
     fn settings_of_a_later_release_are_refused() {
-        let mut object = stored("services: {a: {image: i}}").remove(0);
-        Settings { version: VERSION + 1, ..Settings::default() }.write(&mut object);
+        let later = Settings { version: VERSION + 1, ..Settings::default() };
+        let object = stored("services: {a: {image: i}}")[0].edited(|json| later.write(json)).unwrap();
         assert!(Settings::read(&object).is_err_and(|error| error.to_string().contains("of a later release")));
     }
 
     #[test]
     fn services_start_after_their_dependencies_and_a_cycle_is_cut() {
-        let order = |objects: [&Value; 2]| {
-            let sorted = sort(objects.map(|object| workload(object, &[]).unwrap()).into());
+        let order = |objects: [Option<&Object>; 2]| {
+            let sorted = sort(objects.map(|object| workload(object.unwrap(), &[]).unwrap()).into());
             Vec::from_iter(sorted.iter().map(|workload| format!("{} {}", workload.name, workload.dependencies.len())))
         };
         let old = stored("services: {a: {image: i}, b: {image: i, depends_on: [a]}}");
@@ -306,9 +304,9 @@ mod tests {
             let own = json!({"labels": {names::SERVICE: "a"}, "annotations": {FINISHED_PODS_ANNOTATION: "1"}});
             json!({"kind": "ReplicaSet", "metadata": own, "spec": {"template": {"metadata": metadata(revision)}}})
         };
-        let running = pod("2", "Running", None);
+        let [deployment, running] = [deployment, pod("2", "Running", None)].map(|json| Object::new(json).unwrap());
         for (part, expected) in [
-            (running.clone(), false),
+            (running.json().clone(), false),
             (pod("2", "Succeeded", None), true),
             (pod("2", "Failed", None), true),
             (pod("2", "Failed", Some("Evicted")), false),
@@ -316,9 +314,10 @@ mod tests {
             (set("2"), true),
             (set("1"), false),
         ] {
-            assert_eq!(has_finished(&deployment, [&part]), expected, "{part}");
-            assert_eq!(has_ended(&deployment, &[&part]), expected, "{part}");
-            assert!(!has_ended(&deployment, &[&part, &running]), "{part}");
+            let part = Object::new(part).unwrap();
+            assert_eq!(has_finished(&deployment, [&part]), expected, "{part:?}");
+            assert_eq!(has_ended(&deployment, &[&part]), expected, "{part:?}");
+            assert!(!has_ended(&deployment, &[&part, &running]), "{part:?}");
         }
     }
 }

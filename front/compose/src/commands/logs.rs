@@ -8,10 +8,9 @@ use corten_base::{Clock, Timestamp, duration};
 use futures::stream::FuturesUnordered;
 use futures::{AsyncBufReadExt, AsyncReadExt, StreamExt};
 use kube::api::LogParams;
-use serde_json::Value;
 
-use crate::cluster::{Cluster, Kind, Watcher, pods};
-use crate::json::{name, text};
+use crate::cluster::{Cluster, Watcher};
+use crate::object::{Kind, Object, pods, text};
 
 /// Longer lines are split.
 const MAX_LINE_BYTES: u64 = 64 << 10;
@@ -89,14 +88,14 @@ pub(super) async fn print(
     let mut tail = arguments.tail.and_then(|tail| tail.0);
     let mut last_list = None;
     loop {
-        let pods: Vec<&Value> = last_list
+        let pods: Vec<&Object> = last_list
             .as_ref()
-            .map_or_else(|| watcher.objects(Kind::Pod).collect(), |list: &Vec<Value>| list.iter().collect());
-        opened.retain(|pod, _| pods.iter().any(|other| name(other) == pod));
+            .map_or_else(|| watcher.objects(Kind::Pod).collect(), |list: &Vec<Object>| list.iter().collect());
+        opened.retain(|pod, _| pods.iter().any(|other| other.name() == pod));
         for pod in pods.into_iter().filter(|pod| pods::is_selected(pod, &arguments.services)) {
-            let container = text(&pods::status(pod)["containerID"]);
+            let container = pods::status(pod).map_or("", |status| text(&status.container_id));
             let has_log = pods::is_running(pod) || pods::termination(pod).is_some();
-            if has_log && opened.insert(name(pod).to_owned(), container.to_owned()).as_deref() != Some(container) {
+            if has_log && opened.insert(pod.name().to_owned(), container.to_owned()).as_deref() != Some(container) {
                 let params = LogParams {
                     follow: arguments.follow,
                     tail_lines: tail,
@@ -104,7 +103,7 @@ pub(super) async fn print(
                     timestamps: arguments.timestamps,
                     ..LogParams::default()
                 };
-                streams.push(copy(cluster, name(pod).to_owned(), params, !arguments.no_log_prefix));
+                streams.push(copy(cluster, pod.name().to_owned(), params, !arguments.no_log_prefix));
             }
         }
         tail = None;

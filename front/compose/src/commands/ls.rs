@@ -6,11 +6,11 @@ use clap::Args;
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
+use super::Invocation;
 use super::ps::{Format, print_table};
-use super::{Invocation, live};
-use crate::cluster::{Cluster, Kind, pods};
-use crate::json::{is_terminating, label, text};
-use crate::translate::names;
+use crate::cluster::Cluster;
+use crate::names;
+use crate::object::{Kind, Object, pods};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -40,15 +40,15 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         }
     };
     let mut projects = BTreeMap::<(&str, &str), BTreeMap<&str, usize>>::new();
-    for object in objects.iter().filter(|object| !is_terminating(object)) {
-        let key = (label(object, names::PROJECT), text(&object["metadata"]["namespace"]));
+    for object in objects.iter().filter(|object| !object.is_terminating()) {
+        let key = (object.label(names::PROJECT), object.namespace());
         let states = projects.entry(key).or_default();
-        let state = match Kind::of(object) {
+        let state = match object.kind() {
             Kind::Pod if pods::is_running(object) => "running",
             Kind::Pod if pods::has_ended(object) => "exited",
             Kind::Pod if pods::termination(object).is_some() => "restarting",
             Kind::Pod => "created",
-            _ if live::is_stopped(object) => "exited",
+            _ if object.is_stopped() => "exited",
             _ => continue,
         };
         *states.entry(state).or_default() += 1;
@@ -58,18 +58,20 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         states.retain(|state, _| arguments.all || *state != "exited");
         if arguments.all || !states.is_empty() {
             let status: Vec<String> = states.iter().map(|(state, count)| format!("{state}({count})")).collect();
-            rows.push(json!({"Name": name, "Status": status.join(", "), "Namespace": namespace}));
+            rows.push([name.to_owned(), status.join(", "), namespace.to_owned()]);
         }
     }
+    let to_json =
+        |[name, status, namespace]: &[String; 3]| json!({"Name": name, "Status": status, "Namespace": namespace});
     match arguments.format {
-        _ if arguments.quiet => rows.iter().for_each(|row| say!("{}", text(&row["Name"]))),
-        Format::Json => say!("{}", Value::from(rows)),
-        Format::Table => print_table(&["Name", "Status", "Namespace"], &rows),
+        _ if arguments.quiet => rows.iter().for_each(|[name, ..]| say!("{name}")),
+        Format::Json => say!("{}", Value::from_iter(rows.iter().map(to_json))),
+        Format::Table => print_table(["NAME", "STATUS", "NAMESPACE"], rows),
     }
     Ok(())
 }
 
-async fn search(cluster: &Cluster, namespace: Option<&str>) -> anyhow::Result<Vec<Value>> {
+async fn search(cluster: &Cluster, namespace: Option<&str>) -> anyhow::Result<Vec<Object>> {
     let params = ListParams::default().labels(&format!("{},{}", names::PROJECT, names::SERVICE));
     let mut objects = Vec::new();
     for kind in [Kind::Deployment, Kind::Job, Kind::Pod] {

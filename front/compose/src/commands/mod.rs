@@ -33,9 +33,10 @@ use async_trait::async_trait;
 use clap::{Args, Subcommand};
 use corten_platform::Signals;
 
-use crate::cluster::{Cluster, Kind, pods};
+use crate::cluster::Cluster;
 use crate::images::{Images, Registries, RemoteImages};
 use crate::load::{self, Environment};
+use crate::object::{Kind, Object, pods};
 
 /// The arguments of `corten compose`.
 #[derive(Args)]
@@ -202,7 +203,7 @@ impl<'a> Invocation<'a> {
     fn select_existing(
         &self,
         cluster: &Cluster,
-        workloads: &[serde_json::Value],
+        workloads: &[Object],
         services: &[String],
     ) -> anyhow::Result<BTreeSet<String>> {
         live::select(cluster, workloads, services).or_else(|error| {

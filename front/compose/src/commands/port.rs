@@ -4,8 +4,8 @@ use anyhow::Context;
 use clap::Args;
 
 use super::{exec, ps};
-use crate::cluster::{Cluster, Kind};
-use crate::json::text;
+use crate::cluster::Cluster;
+use crate::object::Kind;
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -27,8 +27,8 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
     let publishers = ps::publishers(&replicas[0], &cluster.list(&[Kind::Service]).await?);
     let found = publishers
         .iter()
-        .find(|it| it["TargetPort"] == *port && protocol.eq_ignore_ascii_case(text(&it["Protocol"])))
+        .find(|it| it.target_port == i32::from(*port) && protocol.eq_ignore_ascii_case(&it.protocol))
         .with_context(|| format!("service {service} does not publish port {port}/{protocol}: see `ps`"))?;
-    say!("{}:{}", text(&found["URL"]), found["PublishedPort"]);
+    say!("{}:{}", found.url, found.published_port);
     Ok(())
 }

@@ -1,12 +1,14 @@
 //! `ps`. The JSON fields have the names that `docker compose ps` uses.
 
 use clap::{Args, ValueEnum};
-use serde_json::{Value, json};
+use corten_api::api::core::v1::{ContainerPort, Probe};
+use corten_base::Timestamp;
+use serde::Serialize;
+use serde_json::json;
 
-use super::live;
-use crate::cluster::{Cluster, Kind, pods};
-use crate::json::{annotation, is_terminating, items, label, name, number, text};
-use crate::translate::{names, published_address};
+use crate::cluster::Cluster;
+use crate::names;
+use crate::object::{Kind, Object, count, pods, text};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -33,128 +35,145 @@ pub(super) enum Format {
     Json,
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Row<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    name: &'a str,
+    project: &'a str,
+    service: &'a str,
+    image: &'a str,
+    node: &'a str,
+    created_at: Option<Timestamp>,
+    state: &'a str,
+    status: String,
+    health: &'a str,
+    exit_code: u64,
+    ports: String,
+    publishers: Vec<Publisher>,
+}
+
+/// A published port.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Publisher {
+    #[serde(rename = "URL")]
+    pub(super) url: String,
+    pub(super) target_port: i32,
+    pub(super) published_port: i32,
+    pub(super) protocol: String,
+}
+
 pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Result<()> {
     super::require_services(cluster, &arguments.services).await?;
     let (pods, services) = (cluster.list(&[Kind::Pod]).await?, cluster.list(&[Kind::Service]).await?);
-    let is_shown = |pod: &&Value| {
+    let is_shown = |pod: &&Object| {
         pods::is_selected(pod, &arguments.services) || (arguments.all && pods::is_one_off(pod, &arguments.services))
     };
-    let mut rows: Vec<Value> = pods.iter().filter(is_shown).map(|pod| row(pod, &services)).collect();
-    if arguments.all && !arguments.quiet {
-        let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
-        let stopped = workloads.iter().filter(|workload| {
-            live::is_stopped(workload)
-                && pods::is_selected(&workload["spec"]["template"], &arguments.services)
-                && !pods.iter().any(|pod| pods::belongs_to(pod, name(workload)))
-        });
-        rows.extend(stopped.map(stopped_row));
-    }
-    rows.retain(|row| arguments.all || !matches!(text(&row["State"]), "exited" | "removing"));
+    let mut rows: Vec<Row<'_>> = pods.iter().filter(is_shown).map(|pod| row(pod, &services)).collect();
+    let workloads = if arguments.all && !arguments.quiet {
+        cluster.list(&[Kind::Deployment, Kind::Job]).await?
+    } else {
+        Vec::new()
+    };
+    // A stopped service has no pod.
+    let stopped = workloads.iter().filter(|workload| {
+        workload.is_stopped()
+            && pods::is_selected(workload, &arguments.services)
+            && !pods.iter().any(|pod| pods::belongs_to(pod, workload.name()))
+    });
+    rows.extend(stopped.map(|workload| Row { state: "exited", status: "Stopped".to_owned(), ..row(workload, &[]) }));
+    rows.retain(|row| arguments.all || !matches!(row.state, "exited" | "removing"));
     if arguments.quiet || arguments.only_services {
-        let field = if arguments.quiet { "Name" } else { "Service" };
-        let names: std::collections::BTreeSet<&str> = rows.iter().map(|row| text(&row[field])).collect();
+        let names = std::collections::BTreeSet::from_iter(
+            rows.iter().map(|row| if arguments.quiet { row.name } else { row.service }),
+        );
         names.iter().for_each(|name| say!("{name}"));
     } else if arguments.format == Format::Json {
-        rows.iter().for_each(|row| say!("{row}"));
+        rows.iter().for_each(|row| say!("{}", json!(row)));
     } else {
-        print_table(&["Name", "Image", "Service", "Node", "Status", "Ports"], &rows);
+        let cells =
+            |row: &Row<'_>| [row.name, row.image, row.service, row.node, &row.status, &row.ports].map(str::to_owned);
+        print_table(["NAME", "IMAGE", "SERVICE", "NODE", "STATUS", "PORTS"], rows.iter().map(cells).collect());
     }
     Ok(())
 }
 
-pub(super) fn print_table(fields: &[&str], rows: &[Value]) {
-    let cells = rows.iter().map(|row| fields.iter().map(|field| text(&row[field]).to_owned()).collect());
-    let header = fields.iter().map(|field| field.to_uppercase()).collect();
-    let lines: Vec<Vec<String>> = [header].into_iter().chain(cells).collect();
+pub(super) fn print_table<const N: usize>(header: [&str; N], mut lines: Vec<[String; N]>) {
+    lines.insert(0, header.map(str::to_owned));
     let width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..fields.len()).map(width).collect();
+    let widths: Vec<usize> = (0..N).map(width).collect();
     for line in &lines {
         let padded: Vec<String> = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         say!("{}", padded.join("   ").trim_end());
     }
 }
 
-/// Returns the row of a stopped service, which has no pod.
-fn stopped_row(workload: &Value) -> Value {
-    let mut row = row(&workload["spec"]["template"], &[]);
-    for (field, value) in [("Name", name(workload)), ("State", "exited"), ("Status", "Stopped")] {
-        row[field] = json!(value);
-    }
-    row["ID"] = workload["metadata"]["uid"].clone();
-    row["CreatedAt"] = workload["metadata"]["creationTimestamp"].clone();
-    row
-}
-
-fn row(pod: &Value, services: &[Value]) -> Value {
-    let (container, status) = (&pod["spec"]["containers"][0], pods::status(pod));
-    let exit_code = pods::termination(pod).map(|state| number(&state["exitCode"]));
-    let health = match () {
-        () if container["readinessProbe"].is_null() || !pods::is_running(pod) => "",
-        () if status["ready"] == true => "healthy",
-        () if status["started"] == true && has_had_all_checks(container, status) => "unhealthy",
-        () => "starting",
+fn row<'a>(pod: &'a Object, services: &[Object]) -> Row<'a> {
+    let exit_code = pods::termination(pod).map(|state| count(Some(state.exit_code)));
+    let health = match pod.container().readiness_probe.as_ref().zip(pods::status(pod)).filter(|_| pods::is_running(pod))
+    {
+        None => "",
+        Some((_, status)) if status.ready => "healthy",
+        Some((probe, status)) if status.started == Some(true) && has_had_all_checks(pod, probe) => "unhealthy",
+        Some(_) => "starting",
     };
     let has_ended = pods::has_ended(pod);
-    let (state, summary) = match exit_code {
-        _ if is_terminating(pod) => ("removing", "Stopping".to_owned()),
+    let (state, status) = match exit_code {
+        _ if pod.is_terminating() => ("removing", "Stopping".to_owned()),
         Some(code) if has_ended => ("exited", format!("Exited ({code})")),
         Some(code) => ("restarting", format!("Restarting ({code})")),
-        None if has_ended => ("exited", format!("Failed ({})", text(&pod["status"]["reason"]))),
-        None if !pods::is_running(pod) => {
-            ("created", status["state"]["waiting"]["reason"].as_str().unwrap_or("Pending").to_owned())
-        }
+        None if has_ended => ("exited", format!("Failed ({})", pods::end_reason(pod))),
+        None if !pods::is_running(pod) => ("created", pods::waiting_reason(pod).unwrap_or("Pending").to_owned()),
         None if health.is_empty() => ("running", "Up".to_owned()),
         None => ("running", format!("Up ({health})")),
     };
     let publishers = publishers(pod, services);
-    let describe = |port: &Value| {
-        format!("{}:{}->{}/{}", text(&port["URL"]), port["PublishedPort"], port["TargetPort"], text(&port["Protocol"]))
-    };
-    json!({
-        "ID": pod["metadata"]["uid"],
-        "Name": name(pod),
-        "Project": label(pod, names::PROJECT),
-        "Service": pods::service(pod),
-        "Image": Some(annotation(pod, names::IMAGE)).filter(|image| !image.is_empty()).unwrap_or(text(&container["image"])),
-        "Node": text(&pod["spec"]["nodeName"]),
-        "CreatedAt": pod["metadata"]["creationTimestamp"],
-        "State": state,
-        "Status": summary,
-        "Health": health,
-        "ExitCode": exit_code.unwrap_or(0),
-        "Ports": publishers.iter().map(describe).collect::<Vec<_>>().join(", "),
-        "Publishers": publishers,
-    })
+    let describe =
+        |port: &Publisher| format!("{}:{}->{}/{}", port.url, port.published_port, port.target_port, port.protocol);
+    Row {
+        id: pod.uid(),
+        name: pod.name(),
+        project: pod.pod_label(names::PROJECT),
+        service: pods::service(pod),
+        image: Some(pod.pod_annotation(names::IMAGE)).filter(|image| !image.is_empty()).unwrap_or(pods::image(pod)),
+        node: text(&pod.pod_spec().node_name),
+        created_at: pod.created().ok(),
+        state,
+        status,
+        health,
+        exit_code: exit_code.unwrap_or(0),
+        ports: publishers.iter().map(describe).collect::<Vec<_>>().join(", "),
+        publishers,
+    }
 }
 
 /// Returns whether a container has run long enough to use up the retries of its health check.
-fn has_had_all_checks(container: &Value, status: &Value) -> bool {
-    let field = |name: &str| number(&container["readinessProbe"][name]).try_into().unwrap_or(0);
-    let limit = corten_api::compose::unhealthy_after(field("periodSeconds"), field("failureThreshold"));
-    let started = text(&status["state"]["running"]["startedAt"]).parse();
-    started.is_ok_and(|started| corten_base::Clock::system().since(started) >= limit)
+fn has_had_all_checks(pod: &Object, probe: &Probe) -> bool {
+    let [period, failures] =
+        [probe.period_seconds, probe.failure_threshold].map(|it| count(it).try_into().unwrap_or(0));
+    let limit = corten_api::compose::unhealthy_after(period, failures);
+    let started = pods::state(pod).and_then(|state| state.running.as_ref()?.started_at.as_ref());
+    started.is_some_and(|started| corten_base::Clock::system().since(started.0) >= limit)
 }
 
 /// Returns the published ports of a pod: those of its Services, and the host ports of a one-off container.
-pub(super) fn publishers(pod: &Value, services: &[Value]) -> Vec<Value> {
-    let targets = items(&pod["spec"]["containers"][0]["ports"]);
-    let publisher = |address: Option<&str>, port: &Value, target: &Value| {
-        json!({
-            "URL": address.unwrap_or("0.0.0.0"),
-            "TargetPort": target["containerPort"],
-            "PublishedPort": port,
-            "Protocol": text(&target["protocol"]).to_ascii_lowercase(),
-        })
+pub(super) fn publishers(pod: &Object, services: &[Object]) -> Vec<Publisher> {
+    let publisher = |address: Option<&str>, port: Option<i32>, target: &ContainerPort| Publisher {
+        url: address.unwrap_or("0.0.0.0").to_owned(),
+        target_port: target.container_port,
+        published_port: port.unwrap_or(0),
+        protocol: text(&target.protocol).to_ascii_lowercase(),
     };
-    let on_host = pods::host_ports(pod);
-    let mut found: Vec<Value> = on_host.map(|it| publisher(it["hostIP"].as_str(), &it["hostPort"], it)).collect();
+    let mut found = Vec::from_iter(pods::host_ports(pod).map(|it| publisher(it.host_ip.as_deref(), it.host_port, it)));
     let is_own =
-        |service: &&Value| pods::is_selected(pod, &[]) && pods::belongs_to(pod, label(service, names::SERVICE));
-    for spec in services.iter().filter(is_own).map(|service| &service["spec"]) {
-        for port in items(&spec["ports"]) {
-            let number = &port[if spec["type"] == "NodePort" { "nodePort" } else { "port" }];
-            let target = targets.iter().find(|target| target["name"] == port["targetPort"]);
-            found.extend(target.map(|target| publisher(published_address(spec), number, target)));
+        |service: &&Object| pods::is_selected(pod, &[]) && pods::belongs_to(pod, service.label(names::SERVICE));
+    for service in services.iter().filter(is_own) {
+        for port in service.service_ports() {
+            let number =
+                if text(&service.service_spec().type_) == "NodePort" { port.node_port } else { Some(port.port) };
+            found.extend(pods::target(pod, port).map(|target| publisher(service.published_address(), number, target)));
         }
     }
     found
@@ -171,9 +190,9 @@ mod tests {
         let exited = json!({"state": {"terminated": {"exitCode": 3}}});
         let probe = json!({"periodSeconds": 30, "failureThreshold": 3});
         let cases = [
-            ("Pending", json!(null), &Value::Null, "created: Pending"),
+            ("Pending", json!(null), &json!(null), "created: Pending"),
             ("Pending", json!({"state": {"waiting": {"reason": "ErrImagePull"}}}), &probe, "created: ErrImagePull"),
-            ("Running", running("2020-01-01T00:00:00Z"), &Value::Null, "running: Up"),
+            ("Running", running("2020-01-01T00:00:00Z"), &json!(null), "running: Up"),
             ("Running", json!({"ready": true, "state": {"running": {}}}), &probe, "running: Up (healthy)"),
             ("Running", running("2999-01-01T00:00:00Z"), &probe, "running: Up (starting)"),
             ("Running", running("2020-01-01T00:00:00Z"), &probe, "running: Up (unhealthy)"),
@@ -182,9 +201,21 @@ mod tests {
         ];
         for (phase, status, probe, expected) in cases {
             let spec = json!({"containers": [{"readinessProbe": probe}]});
-            let row = row(&json!({"spec": spec, "status": {"phase": phase, "containerStatuses": [status]}}), &[]);
-            assert_eq!(format!("{}: {}", text(&row["State"]), text(&row["Status"])), expected);
+            let status = json!({"phase": phase, "containerStatuses": (!status.is_null()).then_some([status])});
+            let pod = Object::new(json!({"kind": "Pod", "spec": spec, "status": status})).unwrap();
+            let row = row(&pod, &[]);
+            assert_eq!(format!("{}: {}", row.state, row.status), expected);
         }
+    }
+
+    #[test]
+    fn the_json_has_the_fields_of_docker_compose() {
+        let metadata = json!({"name": "a-1", "uid": "u", "creationTimestamp": "2020-01-01T00:00:00Z", "labels": {names::ONE_OFF: "a"}});
+        let container = json!({"image": "i", "ports": [{"containerPort": 80, "hostPort": 81, "protocol": "TCP"}]});
+        let pod =
+            Object::new(json!({"kind": "Pod", "metadata": metadata, "spec": {"containers": [container]}})).unwrap();
+        expect_test::expect![[r#"{"ID":"u","Name":"a-1","Project":"","Service":"","Image":"i","Node":"","CreatedAt":"2020-01-01T00:00:00Z","State":"created","Status":"Pending","Health":"","ExitCode":0,"Ports":"0.0.0.0:81->80/tcp","Publishers":[{"URL":"0.0.0.0","TargetPort":80,"PublishedPort":81,"Protocol":"tcp"}]}"#]]
+            .assert_eq(&json!(row(&pod, &[])).to_string());
     }
 
     #[test]
@@ -193,9 +224,9 @@ mod tests {
               a: {image: i, ports: ['8080:80', '127.0.0.1:5353:53/udp'], expose: [81]}
               b: {image: i, ports: ['9090:80']}";
         let manifests = convert(file).unwrap();
-        let services = Vec::from_iter(manifests.objects().filter(|it| Kind::of(it) == Kind::Service).cloned());
-        let row = row(&manifests.workloads[0].object["spec"]["template"], &services);
-        let ports = std::collections::BTreeSet::from_iter(text(&row["Ports"]).split(", "));
+        let services = Vec::from_iter(manifests.objects().filter(|it| it.kind() == Kind::Service).cloned());
+        let row = row(&manifests.workloads[0].object, &services);
+        let ports = std::collections::BTreeSet::from_iter(row.ports.split(", "));
         assert_eq!(ports, ["0.0.0.0:8080->80/tcp", "127.0.0.1:5353->53/udp"].into());
     }
 }

@@ -9,6 +9,7 @@ use std::io::{Read, Write};
 
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use corten_api::api::core::v1::Secret;
 use corten_base::{Clock, Timestamp};
 use corten_client::status_code;
 use flate2::Compression;
@@ -16,12 +17,12 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use kube::api::ListParams;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::live;
 use super::up::revision;
-use crate::cluster::{Cluster, Kind, RECHECK, pods, refusals};
-use crate::json::{annotation, name, text};
+use crate::cluster::{Cluster, RECHECK, refusals};
+use crate::object::{Kind, Object, pods, text};
 
 const TYPE: &str = "compose.corten.dev/release";
 const PREFIX: &str = "compose-release-";
@@ -38,34 +39,39 @@ pub(super) struct Release {
     /// When `up` replaced it.
     pub(super) time: Timestamp,
     /// The workloads, Services, policies and Ingresses.
-    pub(super) objects: Vec<Value>,
+    pub(super) objects: Vec<Object>,
 }
 
 impl Release {
-    pub(super) fn new(objects: Vec<Value>) -> Self {
+    pub(super) fn new(objects: Vec<Object>) -> Self {
         Self { version: VERSION, time: Clock::system().now(), objects }
     }
 }
 
-pub(super) fn is_record(object: &Value) -> bool {
-    object["type"] == TYPE
+/// Returns whether a release has objects of this one's kind.
+pub(super) fn is_recorded(object: &Object) -> bool {
+    object.is_workload() || live::NETWORK_KINDS.contains(&object.kind())
+}
+
+pub(super) fn is_record(object: &Object) -> bool {
+    object.typed::<Secret>().is_some_and(|secret| text(&secret.type_) == TYPE)
 }
 
 /// Records the project's current release, unless an `up` has failed since the last record. Returns the new record.
-pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<Option<Value>> {
+pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<Option<Object>> {
     let (records, objects) = tokio::try_join!(records(cluster), live::objects(cluster))?;
     if records.last().is_some_and(is_pending) {
         return Ok(None);
     }
-    let objects: Vec<Value> = objects.iter().map(live::portable).collect();
-    if !objects.iter().any(live::is_workload) {
+    let objects = live::all_portable(&objects)?;
+    if !objects.iter().any(Object::is_workload) {
         return Ok(None);
     }
     let name = format!("{}{}", cluster.scope.record(PREFIX), records.last().map_or(0, number).saturating_add(1));
     let refusal = match encode(&Release::new(objects)) {
         Ok(data) => {
             let body = json!({"metadata": {"annotations": {PENDING: "true"}}, "type": TYPE, "data": {KEY: data}});
-            match store(cluster, &cluster.object(Kind::Secret, &name, body), records.first()).await {
+            match store(cluster, &cluster.object(Kind::Secret, &name, body)?, records.first()).await {
                 Err(error) if matches!(status_code(&error), Some(403 | 413 | 422)) => error,
                 result => return result.map(Some),
             }
@@ -81,7 +87,7 @@ pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<Option<Value>> {
 }
 
 /// Writes a record, in place of the oldest one if a quota has no room for both.
-async fn store(cluster: &Cluster, record: &Value, oldest: Option<&Value>) -> anyhow::Result<Value> {
+async fn store(cluster: &Cluster, record: &Object, oldest: Option<&Object>) -> anyhow::Result<Object> {
     match (cluster.apply(record).await, oldest) {
         (Err(error), Some(oldest)) if refusals::is_over_quota(&format!("{error:#}")) => {
             cluster.delete(oldest).await?;
@@ -118,34 +124,34 @@ pub(super) async fn commit(cluster: &Cluster) -> anyhow::Result<bool> {
 }
 
 /// Returns the previous release, and its Secret.
-pub(super) async fn previous(cluster: &Cluster) -> anyhow::Result<Option<(Release, Value)>> {
+pub(super) async fn previous(cluster: &Cluster) -> anyhow::Result<Option<(Release, Object)>> {
     records(cluster).await?.pop().map(|record| Ok((decode(&record)?, record))).transpose()
 }
 
 /// Returns the Secrets and ConfigMaps that the stored releases mount.
 pub(super) async fn mounted(cluster: &Cluster) -> anyhow::Result<BTreeSet<(Kind, String)>> {
     let objects = objects_in(&records(cluster).await?);
-    let files = objects.iter().flat_map(|object| pods::files(&object["spec"]["template"]));
+    let files = objects.iter().flat_map(pods::files);
     Ok(files.map(|(kind, name)| (kind, name.to_owned())).collect())
 }
 
 /// Returns the objects in the stored releases of all projects in the namespace.
-pub(super) async fn objects_in_namespace(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+pub(super) async fn objects_in_namespace(cluster: &Cluster) -> anyhow::Result<Vec<Object>> {
     let params = ListParams::default().fields(&format!("type={TYPE}"));
     Ok(objects_in(&cluster.search(Kind::Secret, Some(&cluster.namespace), &params).await?.0))
 }
 
-fn objects_in(records: &[Value]) -> Vec<Value> {
+fn objects_in(records: &[Object]) -> Vec<Object> {
     records.iter().filter_map(|record| decode(record).ok()).flat_map(|release| release.objects).collect()
 }
 
 /// Returns what distinguishes a release. Restarting or stopping a service does not change it.
-pub(super) fn identity(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<BTreeSet<String>> {
+pub(super) fn identity(cluster: &Cluster, objects: &[Object]) -> anyhow::Result<BTreeSet<String>> {
     let manifests = live::manifests(cluster, objects)?;
     let network = manifests.workloads.iter().flat_map(|workload| &workload.network).chain(&manifests.shared);
-    let network = network.map(|object| json!([object["kind"], name(object), object["spec"]]));
+    let network = network.map(|object| json!([object.kind().name(), object.name(), object.spec_json()]));
     let workloads = manifests.workloads.iter().map(|workload| {
-        json!([workload.object["kind"], workload.id, revision::hash(&workload.revision), workload.replicas])
+        json!([workload.object.kind().name(), workload.id, revision::hash(&workload.revision), workload.replicas])
     });
     Ok(network
         .chain(workloads)
@@ -157,19 +163,19 @@ pub(super) fn identity(cluster: &Cluster, objects: &[Value]) -> anyhow::Result<B
 }
 
 /// Returns the records, oldest first.
-async fn records(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
+async fn records(cluster: &Cluster) -> anyhow::Result<Vec<Object>> {
     let mut records = cluster.list(&[Kind::Secret]).await?;
     records.retain(is_record);
     records.sort_by_key(number);
     Ok(records)
 }
 
-fn number(record: &Value) -> u64 {
-    name(record).rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(0)
+fn number(record: &Object) -> u64 {
+    record.name().rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-pub(super) fn is_pending(record: &Value) -> bool {
-    !annotation(record, PENDING).is_empty()
+pub(super) fn is_pending(record: &Object) -> bool {
+    !record.annotation(PENDING).is_empty()
 }
 
 fn encode(release: &Release) -> anyhow::Result<String> {
@@ -180,20 +186,21 @@ fn encode(release: &Release) -> anyhow::Result<String> {
     Ok(BASE64_STANDARD.encode(encoder.finish()?))
 }
 
-fn decode(record: &Value) -> anyhow::Result<Release> {
+fn decode(record: &Object) -> anyhow::Result<Release> {
+    #[derive(Deserialize)]
+    struct Header {
+        version: u32,
+    }
     let read = || {
-        let compressed = BASE64_STANDARD.decode(text(&record["data"][KEY]))?;
         let mut bytes = Vec::new();
-        GzDecoder::new(&compressed[..]).take(MAX_BYTES).read_to_end(&mut bytes)?;
-        let document: Value = serde_json::from_slice(&bytes)?;
-        ensure!(document["version"] == VERSION, "its format {} needs a later corten", document["version"]);
-        let release = Release::deserialize(document)?;
-        let mut kinds = release.objects.iter().map(|object| &object["kind"]);
-        let known = || live::NETWORK_KINDS.iter().chain(&[Kind::Deployment, Kind::Job]);
-        ensure!(kinds.all(|kind| known().any(|known| kind == known.name())), "it has an object of an unexpected kind");
+        GzDecoder::new(record.secret_data(KEY)).take(MAX_BYTES).read_to_end(&mut bytes)?;
+        let Header { version } = serde_json::from_slice(&bytes)?;
+        ensure!(version == VERSION, "its format {version} needs a later corten");
+        let release: Release = serde_json::from_slice(&bytes)?;
+        ensure!(release.objects.iter().all(is_recorded), "it has an object of an unexpected kind");
         Ok(release)
     };
-    read().with_context(|| format!("cannot read the release in Secret {}", name(record)))
+    read().with_context(|| format!("cannot read the release in Secret {}", record.name()))
 }
 
 #[cfg(test)]
@@ -203,8 +210,9 @@ mod tests {
     #[test]
     fn only_records_of_this_format_are_read() {
         let read = |version, kind: &str| {
-            let release = Release { version, time: Timestamp::UNIX_EPOCH, objects: vec![json!({"kind": kind})] };
-            let record = json!({"data": {KEY: encode(&release).unwrap()}});
+            let objects = vec![Object::new(json!({"kind": kind})).unwrap()];
+            let data = encode(&Release { version, time: Timestamp::UNIX_EPOCH, objects }).unwrap();
+            let record = Object::new(json!({"kind": "Secret", "data": {KEY: data}})).unwrap();
             decode(&record).map(|release| release.objects.len()).map_err(|error| error.root_cause().to_string())
         };
         assert_eq!(read(1, "Job"), Ok(1));

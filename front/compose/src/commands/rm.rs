@@ -1,12 +1,10 @@
 //! `rm`.
 
 use clap::Args;
-use serde_json::Value;
 
 use super::up::prune;
 use super::{Invocation, bind_record, live, stop};
-use crate::cluster::{Kind, pods};
-use crate::json::name;
+use crate::object::{Kind, Object, pods};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -28,16 +26,15 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     }
     let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
     let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
-    let parts: Vec<&Value> = parts.iter().collect();
-    let one_offs: Vec<&Value> = parts
+    let parts: Vec<&Object> = parts.iter().collect();
+    let one_offs: Vec<&Object> = parts
         .iter()
         .copied()
         .filter(|pod| pods::is_one_off(pod, &arguments.services) && pods::has_ended(pod))
         .collect();
-    let named =
-        workloads.iter().filter(|workload| pods::is_selected(&workload["spec"]["template"], &arguments.services));
-    let removed: Vec<&Value> = named.filter(|workload| arguments.stop || live::has_ended(workload, &parts)).collect();
-    let list: Vec<&str> = removed.iter().chain(&one_offs).map(|object| name(object)).collect();
+    let named = workloads.iter().filter(|workload| pods::is_selected(workload, &arguments.services));
+    let removed: Vec<&Object> = named.filter(|workload| arguments.stop || live::has_ended(workload, &parts)).collect();
+    let list: Vec<&str> = removed.iter().chain(&one_offs).map(|object| object.name()).collect();
     if list.is_empty() {
         eprintln!("no stopped containers");
         return Ok(());
@@ -49,13 +46,13 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         anyhow::ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "nothing was removed: confirm, or use --force");
     }
     if arguments.stop {
-        stop::stop(cluster, &removed.iter().map(|workload| name(workload).to_owned()).collect(), None).await?;
+        stop::stop(cluster, &removed.iter().map(|workload| workload.name().to_owned()).collect(), None).await?;
     }
     bind_record::update(cluster, &removed).await?;
     prune::remove_orphans(cluster, &removed).await?;
     for pod in one_offs {
         cluster.delete(pod).await?;
-        eprintln!("{}: removed", name(pod));
+        eprintln!("{}: removed", pod.name());
     }
     Ok(())
 }

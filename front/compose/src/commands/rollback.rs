@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use serde_json::Value;
 
 use super::up::credentials::Credentials;
 use super::up::revision::{self, Restarts};
 use super::up::rollout::{Rollout, Until};
 use super::up::{preflight, probe, prune};
 use super::{Connection, Invocation, bind_record, live, release, wait_timeout};
-use crate::cluster::{Cluster, Kind, pods, refusals};
-use crate::json::{is_terminating, name};
+use crate::cluster::{Cluster, refusals};
+use crate::object::{Kind, Object, pods};
 use crate::translate::{Manifests, Workload};
 
 #[derive(Args)]
@@ -46,20 +45,20 @@ pub(super) async fn restore(
     cluster: &Cluster,
     connection: &Connection,
     release: &release::Release,
-    record: Option<&Value>,
+    record: Option<&Object>,
     jobs: Jobs,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
     let mut manifests = live::manifests(cluster, &release.objects)?;
     let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
-    let is_new = |object: &&Value| manifests.workloads.iter().all(|workload| workload.id != name(object));
-    let removed: Vec<&Value> = live.iter().filter(is_new).collect();
-    let is_same = |workload: &Workload, object: &Value| {
-        name(object) == workload.id && revision::hash(live::revision(object)) == revision::hash(&workload.revision)
+    let is_new = |object: &&Object| manifests.workloads.iter().all(|workload| workload.id != object.name());
+    let removed: Vec<&Object> = live.iter().filter(is_new).collect();
+    let is_same = |workload: &Workload, object: &Object| {
+        object.name() == workload.id && revision::hash(live::revision(object)) == revision::hash(&workload.revision)
     };
     // A service that was stopped then, and still is, stays so.
     manifests.workloads.retain(|workload| {
-        let is_stopped = |objects: &[Value]| objects.iter().any(|old| is_same(workload, old) && live::is_stopped(old));
+        let is_stopped = |objects: &[Object]| objects.iter().any(|old| is_same(workload, old) && old.is_stopped());
         !(is_stopped(&live) && is_stopped(&release.objects))
     });
     manifests.workloads.retain(|workload| !(jobs == Jobs::Skip && workload.is_job() && workload.must_complete));
@@ -68,15 +67,14 @@ pub(super) async fn restore(
     super::up::claims::align(cluster, &mut manifests).await?;
     preflight::check_ports(cluster, &manifests, &removed, connection.node.is_some()).await?;
 
-    let has_secret =
-        |workload: &&mut Workload| !workload.object["spec"]["template"]["spec"]["imagePullSecrets"].is_null();
+    let has_secret = |workload: &&mut Workload| workload.object.pod_spec().image_pull_secrets.is_some();
     let private = manifests.workloads.iter_mut().filter(has_secret);
     Credentials::collect(cluster, &*connection.registries, private).await?.store(cluster).await?;
     for workload in manifests.workloads.iter().filter(|workload| !live.iter().any(|old| is_same(workload, old))) {
         Box::pin(check_image(cluster, workload)).await?;
     }
     let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
-    revision::align(&mut manifests.workloads, &live, &parts, &mut Restarts::new());
+    revision::align(&mut manifests.workloads, &live, &parts, &mut Restarts::new())?;
 
     eprintln!("returning to the release that ran until {:.0}", release.time);
     bind_record::update(cluster, &removed).await?;
@@ -93,7 +91,7 @@ pub(super) async fn restore(
 
 /// Checks that the image of a service has not been pruned.
 async fn check_image(cluster: &Cluster, workload: &Workload) -> anyhow::Result<()> {
-    let image = pods::image(&workload.object["spec"]["template"]);
+    let image = pods::image(&workload.object);
     if !image.contains('@') {
         eprintln!("warning: {} named its image by tag, so it gets what {image} is on its node now", workload.name);
     }
@@ -111,10 +109,10 @@ async fn check_image(cluster: &Cluster, workload: &Workload) -> anyhow::Result<(
 /// Checks that the volumes, secrets and configs of a release still exist.
 async fn check_mounts(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
     for workload in &manifests.workloads {
-        let template = &workload.object["spec"]["template"];
+        let template = &workload.object;
         for (kind, name) in pods::claims(template).map(|claim| (Kind::Claim, claim)).chain(pods::files(template)) {
             ensure!(
-                cluster.get(kind, name).await?.is_some_and(|object| !is_terminating(&object)),
+                cluster.get(kind, name).await?.is_some_and(|object| !object.is_terminating()),
                 "the previous release of {} needs {} {name}, which has been deleted: run `up` with its files",
                 workload.name,
                 kind.name()

@@ -14,11 +14,12 @@ use super::up::plan::{Plan, Request};
 use super::up::rollout::Until;
 use super::up::{binds, fill, images, preflight, progress};
 use super::{Invocation, Signals, logs, one_off, stdio, warn};
-use crate::cluster::{Cluster, Kind, Watcher, pods};
-use crate::json::{name, number, text};
+use crate::cluster::{Cluster, Watcher};
+use crate::json::container_mut;
 use crate::load::{self, Environment};
+use crate::names;
+use crate::object::{Kind, Object, pods, text};
 use crate::paths::{is_path, split_mount};
-use crate::translate::names;
 
 /// The exit code of a shell whose command was interrupted.
 const INTERRUPTED: u8 = 130;
@@ -105,13 +106,12 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let cluster = &plan.cluster;
     let node = plan.target.node.as_deref();
     preflight::check_services(cluster, workload.network.iter(), &[], node.is_some()).await?;
-    warn(&binds::prepare(&mut workload.object, None));
-    let mut pod = one_off::pod(cluster, &workload, &name);
-    one_off::publish(&mut pod, &ports, node);
-    for policy in one_off::policies(cluster, &workload, &ports) {
+    warn(&binds::prepare(&mut workload.object, None)?);
+    let pod = one_off::pod(cluster, &workload, &name)?.edited(|pod| one_off::publish(pod, &ports, node))?;
+    for policy in one_off::policies(cluster, &workload, &ports)? {
         cluster.apply(&policy).await?;
     }
-    let live = cluster.get(Kind::of(&workload.object), &workload.id).await?;
+    let live = cluster.get(workload.object.kind(), &workload.id).await?;
     plan.manifests.workloads.push(workload);
     if let Some(workload) = plan.manifests.workloads.last() {
         Box::pin(fill::fill(cluster, &plan.manifests, &plan.target, workload, live.as_ref())).await?;
@@ -120,10 +120,11 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         return detach(cluster, &pod, arguments.rm).await.map(|()| ExitCode::SUCCESS);
     }
     let tty = !arguments.no_tty && stdin().is_terminal() && stdout().is_terminal();
-    pod["metadata"]["annotations"][AWAIT_ATTACH_ANNOTATION] = json!("true");
-    for (field, value) in [("stdin", arguments.interactive), ("stdinOnce", arguments.interactive), ("tty", tty)] {
-        pod["spec"]["containers"][0][field] = json!(value);
-    }
+    let pod = pod.annotated(AWAIT_ATTACH_ANNOTATION, "true")?.edited(|pod| {
+        for (field, value) in [("stdin", arguments.interactive), ("stdinOnce", arguments.interactive), ("tty", tty)] {
+            container_mut(pod)[field] = json!(value);
+        }
+    })?;
     let mut signals = Signals::new()?;
     cluster.apply(&pod).await?;
     let result = tokio::select! {
@@ -138,7 +139,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     if arguments.rm || !matches!(result, Ok(Some(_))) {
         cluster.delete(&pod).await?;
         tokio::select! {
-            left = cluster.wait_or_leave(|other| self::name(other) == name) => drop(left?),
+            left = cluster.wait_or_leave(|other| other.name() == name) => drop(left?),
             () = signals.next() => {}
         }
     }
@@ -209,19 +210,19 @@ async fn pod_name(cluster: &Cluster, arguments: &Arguments, id: &str) -> anyhow:
     Ok(name.clone())
 }
 
-async fn detach(cluster: &Cluster, pod: &Value, remove: bool) -> anyhow::Result<()> {
+async fn detach(cluster: &Cluster, pod: &Object, remove: bool) -> anyhow::Result<()> {
     if remove {
         // A Job reports no rejected pod to its creator.
         cluster.dry_run(pod).await?;
-        cluster.apply(&one_off::self_removing(cluster, pod)).await?;
+        cluster.apply(&one_off::self_removing(cluster, pod)?).await?;
     } else {
         cluster.apply(pod).await?;
-        if let Err(error) = wait(cluster, name(pod), pods::is_running).await {
+        if let Err(error) = wait(cluster, pod.name(), pods::is_running).await {
             cluster.delete(pod).await?;
             return Err(error);
         }
     }
-    say!("{}", name(pod));
+    say!("{}", pod.name());
     Ok(())
 }
 
@@ -245,18 +246,20 @@ async fn attach(cluster: &Cluster, pod: &str, interactive: bool, tty: bool) -> a
         return Ok(None);
     }
     let ended = wait(cluster, pod, |_| false).await?;
-    let code = pods::termination(&ended).map(|state| number(&state["exitCode"]));
+    let code = pods::termination(&ended).map(|state| state.exit_code);
     Ok(Some(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)))
 }
 
 /// Returns a pod once it meets a condition, or its container has run and exited.
-async fn wait(cluster: &Cluster, name: &str, is_met: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+async fn wait(cluster: &Cluster, name: &str, is_met: impl Fn(&Object) -> bool) -> anyhow::Result<Object> {
     let mut watcher = Watcher::start(cluster, &[Kind::Pod]).await?;
     let start = Instant::now();
     let is_over = |watcher: &Watcher| {
         let pod = watcher.get(Kind::Pod, name).with_context(|| format!("the pod {name} was deleted"))?;
         match pods::termination(pod) {
-            Some(state) if state["reason"] == "StartError" => bail!("{name} cannot start: {}", text(&state["message"])),
+            Some(state) if text(&state.reason) == "StartError" => {
+                bail!("{name} cannot start: {}", text(&state.message))
+            }
             Some(_) => return Ok(Some(pod.clone())),
             None if is_met(pod) => return Ok(Some(pod.clone())),
             None => {}

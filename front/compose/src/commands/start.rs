@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use serde_json::Value;
 
 use super::up::preflight;
 use super::up::revision::{self, Restarts};
 use super::up::rollout::{Rollout, Until};
 use super::{Invocation, live, stop, wait_timeout};
-use crate::cluster::{Cluster, Kind};
-use crate::json::{annotation, name};
+use crate::cluster::Cluster;
+use crate::object::{Kind, Object};
 use crate::translate::Manifests;
 
 #[derive(Args)]
@@ -77,9 +76,9 @@ async fn read(cluster: &Cluster, services: &[String]) -> anyhow::Result<(Manifes
     let objects = live::objects(cluster).await?;
     let ids = live::select(cluster, &objects, services)?;
     ensure!(!ids.is_empty(), "project {} has no services: create them with `up`", cluster.project);
-    let is_unknown = |object: &&Value| live::is_stopped(object) && annotation(object, live::SETTINGS).is_empty();
-    if let Some(workload) = objects.iter().filter(is_unknown).find(|workload| ids.contains(name(workload))) {
-        bail!("{} was stopped by an earlier release, which did not record its ports: run `up`", name(workload));
+    let is_unknown = |object: &&Object| object.is_stopped() && object.annotation(live::SETTINGS).is_empty();
+    if let Some(workload) = objects.iter().filter(is_unknown).find(|workload| ids.contains(workload.name())) {
+        bail!("{} was stopped by an earlier release, which did not record its ports: run `up`", workload.name());
     }
     Ok((live::manifests(cluster, &objects)?, ids))
 }
@@ -87,6 +86,5 @@ async fn read(cluster: &Cluster, services: &[String]) -> anyhow::Result<(Manifes
 async fn align(cluster: &Cluster, manifests: &mut Manifests, mut restarts: Restarts) -> anyhow::Result<()> {
     let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
     let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
-    revision::align(&mut manifests.workloads, &live, &parts, &mut restarts);
-    Ok(())
+    revision::align(&mut manifests.workloads, &live, &parts, &mut restarts)
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use anyhow::Context;
 use clap::Args;
 use kube::api::DeleteParams;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Invocation;
 use super::live::{self, Settings};
-use crate::cluster::{Cluster, Kind, pods};
-use crate::json::{label, name, number};
-use crate::translate::names;
+use crate::cluster::Cluster;
+use crate::names;
+use crate::object::{Kind, Object, count, pods};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -35,42 +35,41 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
 /// Stops the containers of these workloads and frees their published ports. `start` and `up` undo it.
 pub(super) async fn stop(cluster: &Cluster, ids: &BTreeSet<String>, timeout: Option<u16>) -> anyhow::Result<()> {
     let objects = live::objects(cluster).await?;
-    let workloads = objects.iter().filter(|object| live::is_workload(object) && ids.contains(name(object)));
-    let active = workloads.filter(|workload| Kind::of(workload) != Kind::Job || !live::has_finished(workload, []));
+    let workloads = objects.iter().filter(|object| object.is_workload() && ids.contains(object.name()));
+    let active = workloads.filter(|workload| workload.kind() != Kind::Job || !live::has_finished(workload, []));
     for group in order(active.collect()) {
         for workload in &group {
             stop_workload(cluster, workload, &objects, timeout).await?;
         }
         let gone = cluster.wait_or_leave(|pod| {
-            !pods::has_ended(pod) && group.iter().any(|workload| pods::belongs_to(pod, name(workload)))
+            !pods::has_ended(pod) && group.iter().any(|workload| pods::belongs_to(pod, workload.name()))
         });
         gone.await.context("cannot wait for the services to stop")?;
-        group.iter().for_each(|workload| eprintln!("{}: stopped", name(workload)));
+        group.iter().for_each(|workload| eprintln!("{}: stopped", workload.name()));
     }
     Ok(())
 }
 
 async fn stop_workload(
     cluster: &Cluster,
-    workload: &Value,
-    objects: &[Value],
+    workload: &Object,
+    objects: &[Object],
     timeout: Option<u16>,
 ) -> anyhow::Result<()> {
-    let is_published =
-        |object: &&Value| object["spec"]["type"] == "LoadBalancer" && label(object, names::SERVICE) == name(workload);
-    let published: Vec<&Value> = objects.iter().filter(is_published).collect();
+    let is_published = |object: &&Object| object.is_load_balancer() && object.label(names::SERVICE) == workload.name();
+    let published: Vec<&Object> = objects.iter().filter(is_published).collect();
     let mut settings = Settings::read(workload)?;
     if !published.is_empty() {
-        settings.released = published.iter().map(|service| live::portable(service)).collect();
+        settings.released = live::all_portable(published.iter().copied())?;
     }
-    let (field, value) =
-        if Kind::of(workload) == Kind::Job { ("suspend", json!(true)) } else { ("replicas", json!(0)) };
+    let (field, value) = if workload.kind() == Kind::Job { ("suspend", json!(true)) } else { ("replicas", json!(0)) };
     let mut patch = json!({"spec": {field: value}});
     settings.write(&mut patch);
     if needs_more_time(workload, timeout) {
-        let mut stopped = live::portable(workload);
-        stopped["spec"][field] = value;
-        settings.write(&mut stopped);
+        let stopped = live::portable(workload)?.edited(|stopped| {
+            stopped["spec"][field] = value;
+            settings.write(stopped);
+        })?;
         orphan_pods(cluster, workload).await?;
         limit_pods(cluster, workload, timeout).await?;
         cluster.apply(&stopped).await?;
@@ -85,7 +84,7 @@ async fn stop_workload(
 }
 
 /// Deletes a workload, and gives its containers `timeout` seconds to exit.
-pub(super) async fn delete_workload(cluster: &Cluster, workload: &Value, timeout: Option<u16>) -> anyhow::Result<()> {
+pub(super) async fn delete_workload(cluster: &Cluster, workload: &Object, timeout: Option<u16>) -> anyhow::Result<()> {
     if needs_more_time(workload, timeout) {
         orphan_pods(cluster, workload).await?;
     } else {
@@ -96,12 +95,12 @@ pub(super) async fn delete_workload(cluster: &Cluster, workload: &Value, timeout
 
 /// Groups workloads in the order in which they stop: each before its dependencies, and those with data last, because
 /// the others may use them while they shut down.
-pub(super) fn order(mut remaining: Vec<&Value>) -> Vec<Vec<&Value>> {
+pub(super) fn order(mut remaining: Vec<&Object>) -> Vec<Vec<&Object>> {
     let mut groups = Vec::new();
     while !remaining.is_empty() {
         let settings: Vec<Settings> = remaining.iter().filter_map(|workload| Settings::read(workload).ok()).collect();
-        let is_needed = |workload: &Value| settings.iter().any(|settings| settings.depends_on(workload));
-        let rank = |workload: &Value| (is_needed(workload), workload["spec"]["strategy"]["type"] == "Recreate");
+        let is_needed = |workload: &Object| settings.iter().any(|settings| settings.depends_on(workload));
+        let rank = |workload: &Object| (is_needed(workload), workload.recreates());
         let first = remaining.iter().map(|workload| rank(workload)).min();
         groups.push(remaining.extract_if(.., |workload| Some(rank(workload)) == first).collect());
     }
@@ -110,22 +109,21 @@ pub(super) fn order(mut remaining: Vec<&Value>) -> Vec<Vec<&Value>> {
 
 /// Returns the grace period that leaves a pod's container `timeout` seconds after its stop signal. It is never 0, which
 /// would remove the pod without waiting for the container.
-fn grace_period(pod: &Value, timeout: u16) -> u32 {
-    let drain = number(&pod["spec"]["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]);
+fn grace_period(pod: &Object, timeout: u16) -> u32 {
+    let drain = pods::drain_seconds(pod);
     if timeout == 0 { 1 } else { u32::from(timeout).saturating_add(u32::try_from(drain).unwrap_or(0)) }
 }
 
 /// The grace period of a pod can only be shortened once its controller has deleted it.
-fn needs_more_time(workload: &Value, timeout: Option<u16>) -> bool {
-    let template = &workload["spec"]["template"];
-    let own = number(&template["spec"]["terminationGracePeriodSeconds"]);
-    timeout.is_some_and(|timeout| u64::from(grace_period(template, timeout)) > own)
+fn needs_more_time(workload: &Object, timeout: Option<u16>) -> bool {
+    let own = count(workload.pod_spec().termination_grace_period_seconds);
+    timeout.is_some_and(|timeout| u64::from(grace_period(workload, timeout)) > own)
 }
 
 /// Deletes a workload and its ReplicaSets, but not their pods.
-async fn orphan_pods(cluster: &Cluster, workload: &Value) -> anyhow::Result<()> {
-    let is_own = |object: &Value| pods::belongs_to(object, name(workload));
-    for kind in [Kind::of(workload), Kind::ReplicaSet] {
+async fn orphan_pods(cluster: &Cluster, workload: &Object) -> anyhow::Result<()> {
+    let is_own = |object: &Object| pods::belongs_to(object, workload.name());
+    for kind in [workload.kind(), Kind::ReplicaSet] {
         for object in cluster.list(&[kind]).await?.iter().filter(|object| is_own(object)) {
             cluster.delete_with(object, &DeleteParams::orphan()).await?;
         }
@@ -135,19 +133,19 @@ async fn orphan_pods(cluster: &Cluster, workload: &Value) -> anyhow::Result<()> 
 }
 
 /// Deletes the pods of a workload with the grace period for `timeout`, if there is one.
-async fn limit_pods(cluster: &Cluster, workload: &Value, timeout: Option<u16>) -> anyhow::Result<()> {
+async fn limit_pods(cluster: &Cluster, workload: &Object, timeout: Option<u16>) -> anyhow::Result<()> {
     let Some(timeout) = timeout else { return Ok(()) };
     // Until then, a ReplicaSet would replace a deleted pod.
     cluster
-        .wait_until_gone(Kind::ReplicaSet, |set| pods::belongs_to(set, name(workload)) && !live::is_stopped(set))
+        .wait_until_gone(Kind::ReplicaSet, |set| pods::belongs_to(set, workload.name()) && !set.is_stopped())
         .await?;
-    for pod in cluster.list(&[Kind::Pod]).await?.iter().filter(|pod| pods::belongs_to(pod, name(workload))) {
+    for pod in cluster.list(&[Kind::Pod]).await?.iter().filter(|pod| pods::belongs_to(pod, workload.name())) {
         delete_pod(cluster, pod, Some(timeout)).await?;
     }
     Ok(())
 }
 
-pub(super) async fn delete_pod(cluster: &Cluster, pod: &Value, timeout: Option<u16>) -> anyhow::Result<()> {
+pub(super) async fn delete_pod(cluster: &Cluster, pod: &Object, timeout: Option<u16>) -> anyhow::Result<()> {
     let grace_period_seconds = timeout.map(|timeout| grace_period(pod, timeout));
     cluster.delete_with(pod, &DeleteParams { grace_period_seconds, ..DeleteParams::background() }).await
 }

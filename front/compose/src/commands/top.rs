@@ -2,12 +2,11 @@
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 
 use super::ps::print_table;
-use crate::cluster::{Cluster, Kind, exit_code, pods};
-use crate::json::name;
+use crate::cluster::{Cluster, exit_code};
+use crate::object::{Kind, pods};
 
 /// Prints a separator, the status, another separator and the command line of each process but itself.
 const SCRIPT: &str = r#"for p in /proc/[0-9]*; do
@@ -29,12 +28,12 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
     let mut rows = Vec::new();
     let mut failures = Vec::new();
     for pod in &running {
-        match read(cluster, name(pod)).await {
-            Ok(text) => rows.extend(text.split('\x1e').filter_map(|process| row(name(pod), process))),
-            Err(error) => failures.push(format!("{}: {error:#}", name(pod))),
+        match read(cluster, pod.name()).await {
+            Ok(text) => rows.extend(text.split('\x1e').filter_map(|process| row(pod.name(), process))),
+            Err(error) => failures.push(format!("{}: {error:#}", pod.name())),
         }
     }
-    print_table(&["Name", "UID", "PID", "PPID", "State", "CMD"], &rows);
+    print_table(["NAME", "UID", "PID", "PPID", "STATE", "CMD"], rows);
     ensure!(failures.is_empty(), "cannot list all processes; the images need `sh` and `cat`\n{}", failures.join("\n"));
     Ok(())
 }
@@ -51,19 +50,12 @@ async fn read(cluster: &Cluster, pod: &str) -> anyhow::Result<String> {
 }
 
 /// Returns `None` for a process that has exited meanwhile.
-fn row(pod: &str, process: &str) -> Option<Value> {
+fn row(pod: &str, process: &str) -> Option<[String; 6]> {
     let (status, command) = process.split_once('\x1f')?;
     let field = |key: &str| status.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next());
     let command = match command.replace(char::is_control, " ").trim_end() {
         "" => format!("[{}]", field("Name:")?.replace(char::is_control, " ")),
         words => words.to_owned(),
     };
-    Some(json!({
-        "Name": pod,
-        "UID": field("Uid:")?,
-        "PID": field("Pid:")?,
-        "PPID": field("PPid:")?,
-        "State": field("State:")?,
-        "CMD": command,
-    }))
+    Some([pod, field("Uid:")?, field("Pid:")?, field("PPid:")?, field("State:")?, &command].map(str::to_owned))
 }

@@ -1,11 +1,11 @@
 //! The constraints of `deploy.placement`, as node affinity.
 
+use corten_api::api::core::v1::NodeSelectorRequirement;
 use corten_api::well_known::HOSTNAME_LABEL;
 use corten_api::well_known::SERVER_LABEL;
 use serde_json::{Value, json};
 
-use super::{Service, Translator};
-use crate::json::{items, text};
+use super::{Labels, Service, Translator, host_name};
 
 const KEY: &str = "deploy.placement.constraints";
 
@@ -26,8 +26,9 @@ impl Translator<'_> {
             }
         }
         let pinned = spec["nodeSelector"][HOSTNAME_LABEL].as_str();
-        let fits = |labels: &Value| {
-            pinned.is_none_or(|node| labels[HOSTNAME_LABEL] == node) && requirements.iter().all(|it| is_met(it, labels))
+        let fits = |labels| {
+            pinned.is_none_or(|node| host_name(labels) == Some(node))
+                && requirements.iter().all(|it| is_met(it, labels))
         };
         if requirements.is_empty() {
         } else if !self.target.nodes.is_empty() && !self.target.nodes.iter().any(fits) {
@@ -42,13 +43,13 @@ impl Translator<'_> {
 }
 
 /// Translates `ATTRIBUTE == VALUE` or `ATTRIBUTE != VALUE`.
-fn requirement(constraint: &str) -> Option<Value> {
+fn requirement(constraint: &str) -> Option<NodeSelectorRequirement> {
     let is_equal = constraint.contains("==");
     let (attribute, value) = constraint.split_once(if is_equal { "==" } else { "!=" })?;
     let (key, value) = match (attribute.trim(), value.trim()) {
         ("node.role", role @ ("manager" | "worker")) => {
             let operator = if is_equal == (role == "manager") { "Exists" } else { "DoesNotExist" };
-            return Some(json!({"key": SERVER_LABEL, "operator": operator}));
+            return Some(NodeSelectorRequirement { key: SERVER_LABEL.into(), operator: operator.into(), values: None });
         }
         ("node.hostname", name) => (HOSTNAME_LABEL, name),
         ("node.platform.os", name) => ("kubernetes.io/os", name),
@@ -57,14 +58,15 @@ fn requirement(constraint: &str) -> Option<Value> {
     };
     let is_valid =
         corten_api::label::key_problems(key).is_empty() && corten_api::label::value_problems(value).is_empty();
-    is_valid.then(|| json!({"key": key, "operator": if is_equal { "In" } else { "NotIn" }, "values": [value]}))
+    let operator = if is_equal { "In" } else { "NotIn" }.into();
+    is_valid.then(|| NodeSelectorRequirement { key: key.into(), operator, values: Some(vec![value.into()]) })
 }
 
-fn is_met(requirement: &Value, labels: &Value) -> bool {
-    let label = &labels[text(&requirement["key"])];
-    match text(&requirement["operator"]) {
-        "Exists" => !label.is_null(),
-        "DoesNotExist" => label.is_null(),
-        operator => items(&requirement["values"]).contains(label) == (operator == "In"),
+fn is_met(requirement: &NodeSelectorRequirement, labels: &Labels) -> bool {
+    let label = labels.get(&requirement.key);
+    match &*requirement.operator {
+        "Exists" => label.is_some(),
+        "DoesNotExist" => label.is_none(),
+        operator => requirement.values.iter().flatten().any(|value| Some(value) == label) == (operator == "In"),
     }
 }

@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 
 use super::options::Need;
 use super::{Service, Translator};
-use crate::json::{items, text};
 use crate::load::Node;
 
 /// The period of `cpu_quota`, in microseconds.
@@ -34,7 +33,7 @@ impl Translator<'_> {
             // An empty entrypoint removes the image's.
             command = std::mem::take(&mut args);
             if command.is_empty() {
-                command.extend(items(&self.image_config(service)["Cmd"]).iter().map(text).map(escape));
+                command.extend(self.image_config(service).cmd.iter().map(|word| escape(word)));
             }
             if command.is_empty() {
                 return Err(service.error("entrypoint", "an empty entrypoint needs a `command`"));

@@ -6,7 +6,6 @@ use serde_json::json;
 use super::options::Need;
 use super::ports::Ports;
 use super::{Service, Translator};
-use crate::json::text;
 
 /// The Docker API of the node on which the command runs.
 #[derive(Default)]
@@ -50,8 +49,8 @@ impl Translator<'_> {
 
     /// Returns the annotation with a service's [`Description`], unless that is empty.
     pub(super) fn description(&self, service: &Service<'_>, ports: &Ports) -> Option<String> {
-        let entries = |field: &str| self.image_config(service)[field].as_object().into_iter().flatten();
-        let labels = entries("Labels").map(|(key, value)| (key.clone(), text(value).to_owned()));
+        let image = self.image_config(service);
+        let labels = image.labels.into_iter().map(|(key, value)| (key, value.unwrap_or_default()));
         let runs = ports.declared.chunk_by(|a, b| a.0.checked_add(1) == Some(b.0) && a.1 == b.1);
         let declared = runs.map(|run| {
             let ((first, protocol), (last, _)) = (&run[0], &run[run.len() - 1]);
@@ -61,7 +60,7 @@ impl Translator<'_> {
         let description = Description {
             name: service.node.text("container_name").filter(|name| !name.is_empty()).map(str::to_owned),
             labels: labels.chain(service.node.pairs("labels")).collect(),
-            ports: entries("ExposedPorts").map(|(port, _)| port.clone()).chain(declared).collect(),
+            ports: image.exposed_ports.into_keys().chain(declared).collect(),
             addresses: ports.addresses.clone(),
         };
         (self.target.has_extensions && description != Description::default()).then(|| json!(description).to_string())

@@ -7,8 +7,8 @@ use serde_json::{Map, json};
 
 use super::mounts::Mounts;
 use super::{Service, Translator, names};
-use crate::cluster::Kind;
 use crate::load::Node;
+use crate::object::{Kind, Object};
 
 /// The type that such a mount gets in the project.
 pub(crate) const TYPE: &str = "files";
@@ -52,7 +52,7 @@ impl Translator<'_> {
                 let name = self.scope.name(&format!("files-{}", names::hash(body.to_string().as_bytes())));
                 if self.reserve(format!("Secret {name}"), "a bind mount", entry)? {
                     let secret = self.object(Kind::Secret, &name, None, BTreeMap::new(), body);
-                    self.manifests.shared.push(secret);
+                    self.manifests.shared.push(Object::new(secret)?);
                 }
                 mounts.add("secret", json!({"secretName": name, "items": items}), mount);
             }

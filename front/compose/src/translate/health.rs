@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use super::container::escape;
 use super::ports::Ports;
 use super::{Service, Translator};
-use crate::json::{items, number, text};
 use crate::load::Node;
 
 const DEFAULT_INTERVAL_SECONDS: u64 = 30;
@@ -41,10 +40,10 @@ impl Health {
 impl Translator<'_> {
     /// Returns a service's health check. The settings that the file lacks are those of the image's `HEALTHCHECK`.
     pub(super) fn health(&self, service: &Service<'_>) -> anyhow::Result<Option<Health>> {
-        let (node, image) = (service.node, &self.image_config(service)["Healthcheck"]);
+        let (node, image) = (service.node, self.image_config(service).healthcheck);
         let mut test = node.texts("healthcheck.test");
         if test.is_empty() {
-            test.extend(items(&image["Test"]).iter().map(text));
+            test.extend(image.test.iter().map(String::as_str));
         }
         let command = match test[..] {
             _ if is_disabled(node) => return Ok(None),
@@ -58,17 +57,17 @@ impl Translator<'_> {
         let first_set = |own: Option<u64>, inherited: u64, default: u64| {
             [own.unwrap_or(0), inherited].into_iter().find(|value| *value > 0).unwrap_or(default)
         };
-        let seconds = |key: &str, field: &str, default: u64| {
-            let inherited = number(&image[field]).div_ceil(NANOS_PER_SECOND);
+        let seconds = |key: &str, nanos: u64, default: u64| {
+            let inherited = nanos.div_ceil(NANOS_PER_SECOND);
             first_set(node.seconds(&format!("healthcheck.{key}")), inherited, default)
         };
         Ok(Some(Health {
             command,
-            interval: seconds("interval", "Interval", DEFAULT_INTERVAL_SECONDS),
-            timeout: seconds("timeout", "Timeout", DEFAULT_TIMEOUT_SECONDS),
-            start_period: seconds("start_period", "StartPeriod", 0),
-            start_interval: seconds("start_interval", "StartInterval", DEFAULT_START_INTERVAL_SECONDS),
-            retries: first_set(node.count("healthcheck.retries"), number(&image["Retries"]), DEFAULT_RETRIES),
+            interval: seconds("interval", image.interval, DEFAULT_INTERVAL_SECONDS),
+            timeout: seconds("timeout", image.timeout, DEFAULT_TIMEOUT_SECONDS),
+            start_period: seconds("start_period", image.start_period, 0),
+            start_interval: seconds("start_interval", image.start_interval, DEFAULT_START_INTERVAL_SECONDS),
+            retries: first_set(node.count("healthcheck.retries"), image.retries, DEFAULT_RETRIES),
         }))
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::mounts::Mounts;
-use super::{Service, Translator};
+use super::{ImageConfig, Service, Translator};
 use crate::json::text;
 use crate::load::volume_sources;
 use crate::paths::with_slashes;
@@ -49,7 +49,7 @@ impl Translator<'_> {
     /// those that the service has now.
     pub(super) fn unmounted_volumes(&self, service: &str, mounts: &Mounts) -> Vec<String> {
         let mut paths: Vec<String> = match self.target.image_config(service).filter(|config| !config.is_null()) {
-            Some(config) => config["Volumes"].as_object().into_iter().flatten().map(|(path, _)| clean(path)).collect(),
+            Some(config) => ImageConfig::of(config).volumes.keys().map(|path| clean(path)).collect(),
             None => self.target.image_volumes.get(&self.scope.name(service)).cloned().unwrap_or_default(),
         };
         paths.sort();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::ports::Ports;
 use super::{Service, Translator, names};
-use crate::cluster::Kind;
+use crate::object::Kind;
 
 pub(crate) const KEY: &str = "x-corten-ingress";
 pub(crate) const ACME_ANNOTATION: &str = "ingress.corten.dev/acme";
@@ -67,8 +67,8 @@ impl Translator<'_> {
 
     /// Returns the only TCP port that a service's image exposes, or else port 80 if that is among them.
     fn exposed_port(&self, service: &Service<'_>) -> Option<u16> {
-        let exposed = self.image_config(service)["ExposedPorts"].as_object().into_iter().flatten();
-        let ports: Vec<u16> = exposed.filter_map(|(port, _)| port.trim_end_matches("/tcp").parse().ok()).collect();
+        let exposed = self.image_config(service).exposed_ports.into_keys();
+        let ports: Vec<u16> = exposed.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
         match ports[..] {
             [port] => Some(port),
             _ => (self.target.images_pending || ports.contains(&HTTP_PORT)).then_some(HTTP_PORT),
@@ -103,7 +103,8 @@ mod tests {
             ("x-corten-ingress: shop.test, ports: ['443:81']", "both need host port 443"),
         ] {
             let found = convert(&format!("services: {{a: {{image: i, {keys}}}}}")).map(|manifests| {
-                let spec = &manifests.objects().find(|object| object["kind"] == "Ingress").unwrap()["spec"];
+                let spec =
+                    manifests.objects().find(|object| object.kind() == super::Kind::Ingress).unwrap().spec_json();
                 let port = &spec["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"]["number"];
                 format!("{} {port} {}", spec["rules"][0]["host"], spec["tls"][0]["secretName"])
             });

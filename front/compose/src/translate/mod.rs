@@ -6,10 +6,10 @@ mod container;
 mod docker_socket;
 pub(crate) mod files;
 mod health;
+mod image_config;
 mod image_volumes;
 pub(crate) mod ingress;
 mod mounts;
-pub(crate) mod names;
 mod network;
 mod options;
 mod placement;
@@ -26,17 +26,20 @@ use corten_api::pod_options;
 use corten_api::well_known::HOSTNAME_LABEL;
 use serde_json::{Value, json};
 
-use crate::cluster::Kind;
 use crate::images::LocalImage;
-use crate::json::{annotation, clean, name};
+use crate::json::clean;
 use crate::load::{Node, Project};
+use crate::names;
+use crate::object::{Kind, Object};
 pub(crate) use docker_socket::DockerSocket;
+use image_config::ImageConfig;
 pub(crate) use mounts::{STORAGE_KEY, claim_name, claim_spec};
 pub(crate) use placement::{Placement, VolumeGroup, required_architecture};
-pub(crate) use ports::published_address;
 pub(crate) use resolver::Network;
 pub(crate) use scope::Scope;
 pub(crate) use workload::{Condition, Dependency, Workload};
+
+type Labels = BTreeMap<String, String>;
 
 /// The inputs of a translation that do not come from the files.
 #[derive(Default)]
@@ -52,7 +55,7 @@ pub(crate) struct Target {
     /// The cluster has several nodes.
     pub(crate) has_other_nodes: bool,
     /// The labels of each node; none if they are unknown.
-    pub(crate) nodes: Vec<Value>,
+    pub(crate) nodes: Vec<Labels>,
     /// The `VOLUME`s that the live workloads keep, by workload.
     pub(crate) image_volumes: BTreeMap<String, Vec<String>>,
     /// The cluster is Corten, so the manifests may depend on its extensions.
@@ -72,11 +75,10 @@ pub(crate) struct Target {
 
 impl Target {
     /// Records the cluster's nodes and the project's live workloads.
-    pub(crate) fn observe(&mut self, nodes: &[Value], workloads: &[Value]) {
-        self.nodes = nodes.iter().map(|node| node["metadata"]["labels"].clone()).collect();
-        let paths =
-            |workload: &Value| serde_json::from_str(annotation(&workload["spec"]["template"], names::IMAGE_VOLUMES));
-        self.image_volumes = workloads.iter().filter_map(|it| Some((name(it).to_owned(), paths(it).ok()?))).collect();
+    pub(crate) fn observe(&mut self, nodes: &[Object], workloads: &[Object]) {
+        self.nodes = nodes.iter().map(|node| node.metadata().labels.clone().unwrap_or_default()).collect();
+        let paths = |workload: &Object| serde_json::from_str(workload.pod_annotation(names::IMAGE_VOLUMES));
+        self.image_volumes = workloads.iter().filter_map(|it| Some((it.name().to_owned(), paths(it).ok()?))).collect();
     }
 
     /// Returns the container defaults of a service's image, if they are known.
@@ -86,14 +88,22 @@ impl Target {
 
     /// Whether every node is known to implement pod options.
     pub(crate) fn has_pod_options(&self) -> bool {
-        !self.nodes.is_empty() && self.nodes.iter().all(|labels| labels[pod_options::NODE_LABEL] == "true")
+        !self.nodes.is_empty() && self.nodes.iter().all(has_pod_options)
     }
 }
 
+fn has_pod_options(node: &Labels) -> bool {
+    node.get(pod_options::NODE_LABEL).is_some_and(|value| value == "true")
+}
+
+fn host_name(node: &Labels) -> Option<&str> {
+    node.get(HOSTNAME_LABEL).map(String::as_str)
+}
+
 pub(crate) struct Manifests {
-    pub(crate) namespace: Value,
+    pub(crate) namespace: Object,
     /// Claims, Secrets, ConfigMaps and the policies of networks.
-    pub(crate) shared: Vec<Value>,
+    pub(crate) shared: Vec<Object>,
     /// One for each service, after those of its dependencies.
     pub(crate) workloads: Vec<Workload>,
     pub(crate) external: Vec<External>,
@@ -110,7 +120,7 @@ pub(crate) struct External {
 
 impl Manifests {
     /// Returns all objects, in an order in which they can be applied.
-    pub(crate) fn objects(&self) -> impl Iterator<Item = &Value> {
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
         let workloads = self.workloads.iter().flat_map(|workload| workload.network.iter().chain([&workload.object]));
         [&self.namespace].into_iter().chain(&self.shared).chain(workloads)
     }
@@ -119,7 +129,7 @@ impl Manifests {
 pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Manifests> {
     let scope = Scope::new(&project.name, target.namespace.as_deref());
     let manifests = Manifests {
-        namespace: scope.namespace_object(),
+        namespace: scope.namespace_object()?,
         shared: Vec::new(),
         workloads: Vec::new(),
         external: Vec::new(),
@@ -136,8 +146,8 @@ pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Ma
         let workload = translator.workload(&Service { name, id: translator.scope.name(name), node })?;
         translator.manifests.workloads.push(workload);
     }
-    let lacking = target.nodes.iter().filter(|labels| labels[pod_options::NODE_LABEL] != "true");
-    let lacking: Vec<&str> = lacking.filter_map(|labels| labels[HOSTNAME_LABEL].as_str()).collect();
+    let lacking = target.nodes.iter().filter(|labels| !has_pod_options(labels));
+    let lacking: Vec<&str> = lacking.filter_map(host_name).collect();
     if !lacking.is_empty() {
         translator.manifests.warnings.push(format!(
             "containers on {} lack settings such as ulimits and tmpfs options: upgrade Corten there, and use its own runtime",
@@ -177,9 +187,9 @@ impl Service<'_> {
 }
 
 impl Translator<'_> {
-    /// Returns the container defaults of a service's image; null if they are unknown.
-    fn image_config(&self, service: &Service<'_>) -> &Value {
-        self.target.image_config(service.name).unwrap_or(&Value::Null)
+    /// Returns the container defaults of a service's image; none if they are unknown.
+    fn image_config(&self, service: &Service<'_>) -> ImageConfig {
+        self.target.image_config(service.name).map(ImageConfig::of).unwrap_or_default()
     }
 
     fn warn(&mut self, service: &Service<'_>, key: &str, message: &str) {

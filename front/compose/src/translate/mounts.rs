@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::container::quantity;
 use super::{External, Scope, Service, Translator, files, names};
-use crate::cluster::Kind;
 use crate::load::{IS_VOLUME, MOUNT_OWNER, Node, parse_bytes, volume_sources};
+use crate::object::{Kind, Object};
 
 /// The key of a volume that has its claim's `CLASS:SIZE`.
 pub(crate) const STORAGE_KEY: &str = "x-corten-storage";
@@ -85,6 +85,10 @@ impl Mounts {
         };
         mount["name"] = name;
         self.mounts.push(mount);
+    }
+
+    pub(super) fn has_claim(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.get("persistentVolumeClaim").is_some())
     }
 
     pub(super) fn add_claim(&mut self, claim: &str, mount: Value, is_filled: bool) {
@@ -287,7 +291,7 @@ impl Translator<'_> {
         } else {
             let spec = defined_claim_spec(definition)?;
             let object = self.object(Kind::Claim, &claim, None, definition.pairs("labels"), json!({"spec": spec}));
-            self.manifests.shared.push(object);
+            self.manifests.shared.push(Object::new(object)?);
         }
         Ok(claim)
     }
@@ -316,7 +320,7 @@ impl Translator<'_> {
                         (_, Err(_)) => json!({"binaryData": {source: BASE64_STANDARD.encode(content)}}),
                     };
                     let object = self.object(kind, &name, None, definition.pairs("labels"), body);
-                    self.manifests.shared.push(object);
+                    self.manifests.shared.push(Object::new(object)?);
                 }
             }
         }
@@ -353,7 +357,7 @@ mod tests {
         ] {
             let file = format!("{{services: {{a: {{image: i, volumes: ['v:/v']}}}}, volumes: {{v: {{{keys}}}}}}}");
             let found = convert(&file).map(|manifests| {
-                let spec = &manifests.objects().find(|it| it["kind"] == "PersistentVolumeClaim").unwrap()["spec"];
+                let spec = manifests.objects().find(|it| it.kind() == super::Kind::Claim).unwrap().spec_json();
                 format!("{} {}", spec["storageClassName"], spec["resources"]["requests"]["storage"])
             });
             let (Ok(found) | Err(found)) = found;

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use super::ports::Ports;
 use super::resolver::address;
 use super::{Service, Translator, names};
-use crate::cluster::Kind;
 use crate::json::items;
 use crate::load::{MAP_BYTES, Node};
+use crate::object::{Kind, Object};
 
 /// For a service without declared ports, because a Service with a cluster IP must list one.
 const PLACEHOLDER_PORT: u16 = 1;
@@ -52,7 +52,7 @@ impl<'p> Translator<'p> {
             let spec =
                 json!({"podSelector": self.member_selector(network), "policyTypes": ["Ingress"], "ingress": ingress});
             let policy = self.object(Kind::Policy, &name, None, definition.pairs("labels"), json!({"spec": spec}));
-            self.manifests.shared.push(policy);
+            self.manifests.shared.push(Object::new(policy)?);
         }
         Ok(())
     }

@@ -7,8 +7,8 @@ use corten_api::compose;
 use serde_json::{Value, json};
 
 use super::{Service, Translator, names};
-use crate::cluster::Kind;
 use crate::load::{MAP_BYTES, MAX_RANGE, Node, port_range};
+use crate::object::Kind;
 
 #[derive(Default)]
 pub(super) struct Ports {
@@ -31,11 +31,6 @@ enum Binding {
     Loopback,
     Address(IpAddr),
     AnyPort,
-}
-
-/// Returns the only address at which the Service with this spec publishes its ports, if there is one.
-pub(crate) fn published_address(spec: &Value) -> Option<&str> {
-    if spec["loadBalancerSourceRanges"].is_array() { Some("127.0.0.1") } else { spec["loadBalancerIP"].as_str() }
 }
 
 impl Translator<'_> {

@@ -1,8 +1,9 @@
 //! The namespace of a project, and the names of its objects there.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::names;
+use crate::names;
+use crate::object::Object;
 
 /// A project in a namespace. Unless that is named after it, its objects have its name as a prefix.
 #[derive(Clone)]
@@ -37,12 +38,12 @@ impl Scope {
     }
 
     /// Returns the Namespace. A shared one has no labels, so `down` keeps it.
-    pub(crate) fn namespace_object(&self) -> Value {
+    pub(crate) fn namespace_object(&self) -> anyhow::Result<Object> {
         let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.namespace}});
         if !self.is_shared() {
             object["metadata"]["labels"] = json!({names::MANAGED_BY: names::MANAGER, names::PROJECT: self.project});
         }
-        object
+        Object::new(object)
     }
 }
 
@@ -64,7 +65,7 @@ mod tests {
             let target = Target { namespace: Some("shop".to_owned()), has_extensions: true, ..Target::default() };
             let manifests = translate(&project(&[("compose.yaml", file)], &options, &[]).unwrap(), &target).unwrap();
             let paths = ["/metadata/name", "/spec/selector", "/spec/podSelector", "/spec/tls/0/secretName"];
-            let found = manifests.objects().skip(1).flat_map(|object| paths.map(|path| object.pointer(path)));
+            let found = manifests.objects().skip(1).flat_map(|object| paths.map(|path| object.json().pointer(path)));
             found.flatten().map(ToString::to_string).collect::<BTreeSet<_>>()
         };
         let [own, first, second] = ["shop", "a", "b"].map(identifiers);

@@ -37,7 +37,8 @@ fn the_kind_and_strategy_follow_from_the_service() {
         ("network_mode: host", "Deployment Recreate"),
     ];
     for (keys, expected) in cases {
-        let object = &convert(&format!("services: {{a: {{image: i, {keys}}}}}")).unwrap().workloads[0].object;
+        let object =
+            convert(&format!("services: {{a: {{image: i, {keys}}}}}")).unwrap().workloads[0].object.json().clone();
         let (kind, strategy) = (&object["kind"], &object["spec"]["strategy"]["type"]);
         assert_eq!(format!("{} {}", crate::json::text(kind), crate::json::text(strategy)), expected, "{keys}");
     }
@@ -57,7 +58,8 @@ fn only_stateless_services_are_replaced_quickly() {
         ("network_mode: host", None),
     ];
     for (keys, expected) in cases {
-        let object = &convert(&format!("services: {{a: {{image: i, {keys}}}}}")).unwrap().workloads[0].object;
+        let object =
+            convert(&format!("services: {{a: {{image: i, {keys}}}}}")).unwrap().workloads[0].object.json().clone();
         let annotations = &object["spec"]["template"]["metadata"]["annotations"];
         assert_eq!(annotations["corten.dev/replace-after"].as_str(), expected, "{keys}");
     }
@@ -163,7 +165,7 @@ fn the_image_supplies_what_the_file_lacks() {
         let project = project(&[("compose.yaml", &file)], &Options::default(), &[]).unwrap();
         let images = [("a".to_owned(), LocalImage { config: config.clone(), ..LocalImage::default() })].into();
         let manifests = translate(&project, &Target { images, ..Target::default() }).unwrap();
-        let object = &manifests.workloads[0].object;
+        let object = manifests.workloads[0].object.json().clone();
         let probe = &object["spec"]["template"]["spec"]["containers"][0]["readinessProbe"];
         let (kind, command) = (crate::json::text(&object["kind"]), &probe["exec"]["command"]);
         let actual = format!("{kind} {command} {} {}", probe["periodSeconds"], probe["failureThreshold"]);

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use corten_api::compose::DESCRIPTION_ANNOTATION;
 use corten_api::networks;
-use corten_api::pod_options::{Finish, NODE_LABEL};
+use corten_api::pod_options::Finish;
 use corten_api::well_known::{HOSTNAME_LABEL, NOT_READY_FALLBACK_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::health::Health;
 use super::mounts::Fill;
 use super::placement::{self, Placement, VolumeGroup};
-use super::{Service, Translator, availability, names};
-use crate::cluster::{Kind, pods};
+use super::{Service, Translator, availability, has_pod_options, host_name, names};
 use crate::json::clean;
+use crate::object::{Kind, Object};
 
 /// How long a pod keeps serving after it is told to stop, while the nodes remove it from their rules and from DNS.
 pub(super) const DRAIN_SECONDS: u64 = 3;
@@ -28,9 +28,9 @@ pub(crate) struct Workload {
     pub(crate) name: String,
     /// Name of the Deployment or Job.
     pub(crate) id: String,
-    pub(crate) object: Value,
+    pub(crate) object: Object,
     /// Its Services and NetworkPolicies.
-    pub(crate) network: Vec<Value>,
+    pub(crate) network: Vec<Object>,
     /// Hash of the pod template.
     pub(crate) revision: String,
     pub(crate) replicas: u64,
@@ -66,7 +66,7 @@ pub(crate) enum Condition {
 
 impl Workload {
     pub(crate) fn is_job(&self) -> bool {
-        Kind::of(&self.object) == Kind::Job
+        self.object.kind() == Kind::Job
     }
 }
 
@@ -139,7 +139,7 @@ impl Translator<'_> {
         self.require_pod_options(service, &essential, &spec)?;
         let mut template = clean(json!({"metadata": metadata, "spec": spec}));
         let revision = names::hash(template.to_string().as_bytes());
-        let is_stateless = !is_job && stops_first.is_none() && !mounts.has_data && pods::claims(&template).count() == 0;
+        let is_stateless = !is_job && stops_first.is_none() && !mounts.has_data && !mounts.has_claim();
         if !is_job {
             availability::add(service, is_stateless, &mut template);
         }
@@ -170,11 +170,13 @@ impl Translator<'_> {
             });
             (Kind::Deployment, spec)
         };
+        let object = self.object(kind, &service.id, Some(service), node.pairs("deploy.labels"), json!({"spec": spec}));
+        let decode = |json| Object::new(json).map_err(|error| node.error(format!("{error:#}")));
         Ok(Workload {
             name: service.name.to_owned(),
             id: service.id.clone(),
-            object: self.object(kind, &service.id, Some(service), node.pairs("deploy.labels"), json!({"spec": spec})),
-            network,
+            object: decode(object)?,
+            network: network.into_iter().map(decode).collect::<anyhow::Result<_>>()?,
             revision,
             replicas,
             stops_first,
@@ -208,8 +210,7 @@ impl Translator<'_> {
     /// Fails if no node that a pod can have implements the options of these keys.
     fn require_pod_options(&self, service: &Service<'_>, keys: &[String], spec: &Value) -> anyhow::Result<()> {
         let pinned = spec["nodeSelector"][HOSTNAME_LABEL].as_str();
-        let fits =
-            |labels: &Value| labels[NODE_LABEL] == "true" && pinned.is_none_or(|node| labels[HOSTNAME_LABEL] == node);
+        let fits = |labels| has_pod_options(labels) && pinned.is_none_or(|node| host_name(labels) == Some(node));
         match keys.first().filter(|_| !self.target.nodes.is_empty() && !self.target.nodes.iter().any(fits)) {
             Some(key) => Err(service.error(key, "needs a node with this release of Corten and its own runtime")),
             None => Ok(()),
@@ -226,7 +227,7 @@ impl Translator<'_> {
     /// Returns whether a service has ports or a health check. Those of the image count only for the image's command.
     fn is_server(&self, service: &Service<'_>, has_health_check: bool) -> bool {
         let has = |key: &str| !service.node.items(key).is_empty();
-        let exposes = self.image_config(service)["ExposedPorts"].as_object().is_some_and(|ports| !ports.is_empty());
+        let exposes = !self.image_config(service).exposed_ports.is_empty();
         has("ports")
             || service.node.text(super::ingress::KEY).is_some()
             || has("expose")

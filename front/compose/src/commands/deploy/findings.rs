@@ -6,11 +6,9 @@ use std::time::{Duration, Instant};
 use corten_admin_api::routes::WHY;
 use corten_client::{Check, Wait};
 use serde::Deserialize;
-use serde_json::Value;
 
-use crate::cluster::{Cluster, Kind, concurrently};
-use crate::commands::live;
-use crate::json::name;
+use crate::cluster::{Cluster, concurrently};
+use crate::object::{Kind, Object};
 use crate::translate::Manifests;
 
 /// The rollback waits for the diagnosis, because it removes the evidence.
@@ -50,7 +48,7 @@ struct Evidence {
 }
 
 pub(super) async fn print(cluster: &Cluster, manifests: &Manifests) {
-    let objects = manifests.objects().filter(|object| live::is_workload(object) || Kind::of(object) == Kind::Ingress);
+    let objects = manifests.objects().filter(|object| object.is_workload() || object.kind() == Kind::Ingress);
     // One for all objects, so that the waits of a large project do not add up to the timeout.
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let requests = concurrently(objects.map(async |object| Ok(diagnose(cluster, object, deadline).await)));
@@ -75,11 +73,15 @@ fn describe(finding: &Finding) -> Vec<String> {
 }
 
 /// Returns the report on an object. It is empty if there is none, as for an object that was never created.
-async fn diagnose(cluster: &Cluster, object: &Value, deadline: Instant) -> Report {
-    let kind = Kind::of(object);
+async fn diagnose(cluster: &Cluster, object: &Object, deadline: Instant) -> Report {
+    let kind = object.kind();
     let group = kind.api_version().trim_end_matches("/v1");
-    let uri =
-        format!("{WHY}?group={group}&resource={}&namespace={}&name={}", kind.plural(), cluster.namespace, name(object));
+    let uri = format!(
+        "{WHY}?group={group}&resource={}&namespace={}&name={}",
+        kind.plural(),
+        cluster.namespace,
+        object.name()
+    );
     let has_settled = async |_| {
         let report: Report = cluster.api.get(&uri).await.unwrap_or_default();
         let is_progressing = report.items.first().is_some_and(|item| item.state == "progressing");

@@ -9,13 +9,12 @@ use corten_admin_api::repositories::Pruned;
 use corten_admin_api::routes::REPOSITORIES;
 use http::Method;
 use serde::Deserialize;
-use serde_json::Value;
 
-use crate::cluster::{Cluster, concurrently, pods};
+use crate::cluster::{Cluster, concurrently};
 use crate::commands::release;
 use crate::commands::up::plan::Plan;
-use crate::json::{items, text};
-use crate::translate::names;
+use crate::names;
+use crate::object::{Object, pods};
 
 /// The registry's catalog, or the result of pruning.
 #[derive(Deserialize)]
@@ -43,10 +42,9 @@ pub(super) async fn prune(plan: &Plan) -> anyhow::Result<()> {
     concurrently(previews.map(|repository| request(cluster, "prefix", repository, &kept))).await.map(drop)
 }
 
-fn images(workload: &Value) -> impl Iterator<Item = &str> {
-    let template = &workload["spec"]["template"];
-    let copies = items(&template["spec"]["volumes"]).iter().map(|volume| text(&volume["image"]["reference"]));
-    copies.chain([pods::image(template)])
+fn images(workload: &Object) -> impl Iterator<Item = &str> {
+    let copies = pods::volumes(workload).filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
+    copies.chain([pods::image(workload)])
 }
 
 /// Leaves the image of a preview to its workloads.

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use super::compose_command;
 use super::lock::Lock;
 use super::site::Sites;
-use crate::cluster::{Cluster, EXPIRY, Kind, owned_by};
-use crate::json::{is_terminating, name, text};
+use crate::cluster::{Cluster, EXPIRY};
+use crate::object::{Kind, Object};
 
 const MAX_TTL: Duration = Duration::from_hours(365 * 24);
 /// Added to the TTL during a deployment, so that the preview does not expire under it.
@@ -25,7 +25,7 @@ const DEPLOYMENT_TIME: Duration = Duration::from_hours(2);
 pub(super) struct Preview<'a> {
     cluster: &'a Cluster,
     lock: &'a Lock,
-    job: Value,
+    job: Object,
     ttl: Duration,
 }
 
@@ -35,7 +35,7 @@ pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
 }
 
 /// Returns the Job of a preview. Unlike [`Cluster::expiry`], it does not remember that there is none.
-pub(super) async fn find(cluster: &Cluster) -> anyhow::Result<Option<Value>> {
+pub(super) async fn find(cluster: &Cluster) -> anyhow::Result<Option<Object>> {
     cluster.get(Kind::Job, &cluster.scope.name(EXPIRY)).await
 }
 
@@ -44,11 +44,14 @@ impl<'a> Preview<'a> {
     pub(super) async fn begin(
         cluster: &'a Cluster,
         lock: &'a Lock,
-        job: Option<Value>,
+        job: Option<Object>,
         ttl: Option<Duration>,
     ) -> anyhow::Result<Option<Self>> {
         let project = &cluster.project;
-        ensure!(!job.as_ref().is_some_and(is_terminating), "the preview {project} is being removed: try again shortly");
+        ensure!(
+            !job.as_ref().is_some_and(Object::is_terminating),
+            "the preview {project} is being removed: try again shortly"
+        );
         let Some(ttl) = ttl else {
             ensure!(
                 job.is_none(),
@@ -70,9 +73,9 @@ impl<'a> Preview<'a> {
     pub(super) async fn schedule(&self, sites: &Sites<'_>) -> anyhow::Result<()> {
         for name in sites.secrets() {
             if let Some(secret) = self.cluster.get(Kind::Secret, name).await?
-                && created(&secret)? >= created(&self.job)?
+                && secret.created()? >= self.job.created()?
             {
-                self.cluster.merge(&secret, &json!({"metadata": {"ownerReferences": owned_by(&self.job)}})).await?;
+                self.cluster.merge(&secret, &json!({"metadata": {"ownerReferences": self.job.as_owner()}})).await?;
             }
         }
         let end = self.expire_after(self.ttl).await?;
@@ -82,34 +85,29 @@ impl<'a> Preview<'a> {
 
     async fn expire_after(&self, time: Duration) -> anyhow::Result<Timestamp> {
         let end = self.lock.now() + time;
-        let seconds = end.duration_since(created(&self.job)?).as_secs().max(0);
+        let seconds = end.duration_since(self.job.created()?).as_secs().max(0);
         self.cluster.merge(&self.job, &json!({"spec": {"ttlSecondsAfterFinished": seconds}})).await?;
         Ok(end)
     }
 }
 
-async fn create(cluster: &Cluster, ttl: Duration) -> anyhow::Result<Value> {
+async fn create(cluster: &Cluster, ttl: Duration) -> anyhow::Result<Object> {
     let project = &cluster.project;
     ensure!(
         cluster.scope.is_shared(),
         "a preview cannot have the name of its namespace {project}: choose another with -p"
     );
     if let Some(object) = cluster.list(&[Kind::Deployment, Kind::Job, Kind::Claim]).await?.first() {
-        ensure!(!is_terminating(object), "{project} is being removed: try again shortly");
+        ensure!(!object.is_terminating(), "{project} is being removed: try again shortly");
         anyhow::bail!(
             "{project} exists and is not a preview, so --ttl would delete {} {}: choose another name with -p",
-            Kind::of(object).name(),
-            name(object)
+            object.kind().name(),
+            object.name()
         );
     }
     let pod = json!({"restartPolicy": "Never", "containers": [{"name": "none", "image": "localhost/none"}]});
     let spec = json!({"completions": 0, "ttlSecondsAfterFinished": ttl.as_secs(), "template": {"spec": pod}});
-    let mut job = cluster.object(Kind::Job, &cluster.scope.name(EXPIRY), json!({"spec": spec}));
+    let job = cluster.object(Kind::Job, &cluster.scope.name(EXPIRY), json!({"spec": spec}))?;
     // It is not a service.
-    job["metadata"]["labels"].take();
-    cluster.create(&job).await
-}
-
-fn created(object: &Value) -> anyhow::Result<Timestamp> {
-    Ok(text(&object["metadata"]["creationTimestamp"]).parse()?)
+    cluster.create(&job.edited(|job| job["metadata"]["labels"] = Value::Null)?).await
 }

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::Arguments;
 use crate::commands::convert::escape;
 use crate::load::{self, DOCKERFILE, Environment, Node, Options, Project};
+use crate::names;
 use crate::translate::ingress::{self, KEY};
-use crate::translate::names;
 
 pub(super) fn load(arguments: &Arguments, environment: &Environment) -> anyhow::Result<Project> {
     let mut project = read(arguments, environment)?.prepare()?;

@@ -8,6 +8,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use corten_api::api::core::v1::Event;
+use corten_api::api::networking::v1::Ingress;
 use corten_api::well_known::INGRESS_CLASS;
 use corten_base::{Backoff, Random};
 use corten_client::{Check, Wait};
@@ -17,11 +19,12 @@ use serde_json::{Value, json};
 
 use super::Arguments;
 use super::lock::Lock;
-use crate::cluster::{Cluster, Kind, concurrently, owned_by};
+use crate::cluster::{Cluster, concurrently};
 use crate::commands::live;
-use crate::json::{items, label, name, text};
 use crate::load::Project;
-use crate::translate::{ingress, names};
+use crate::names;
+use crate::object::{Kind, Object, text};
+use crate::translate::ingress;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the proxy to start, or to load a route or certificate; and for a ready service to respond.
@@ -77,25 +80,23 @@ impl<'a> Sites<'a> {
         let cluster = self.cluster;
         let (ingresses, _) = cluster.search(Kind::Ingress, Some(&cluster.namespace), &ListParams::default()).await?;
         let prepare = async |site: &Site| {
-            let (own, others): (Vec<&Value>, Vec<&Value>) = (ingresses.iter())
+            let (own, others): (Vec<&Object>, Vec<&Object>) = (ingresses.iter())
                 .filter(|ingress| serves(ingress, &site.host))
-                .partition(|ingress| label(ingress, names::PROJECT) == cluster.project);
+                .partition(|ingress| ingress.label(names::PROJECT) == cluster.project);
             if let Some(other) = others.first().filter(|_| own.is_empty()) {
-                let hint = match label(other, names::PROJECT) {
+                let hint = match other.label(names::PROJECT) {
                     "" => "delete that".to_owned(),
                     project => format!("update that project with -p {project}"),
                 };
-                bail!("Ingress {} already serves {}: choose another host, or {hint}", name(other), site.host);
+                bail!("Ingress {} already serves {}: choose another host, or {hint}", other.name(), site.host);
             }
-            let is_served = own.iter().any(|it| it["spec"]["tls"][0]["secretName"].as_str() == site.secret.as_deref());
+            let is_served = own.iter().any(|it| it.tls_secret() == site.secret.as_deref());
             if is_served || self.arguments.no_check {
                 return Ok(());
             }
-            for plain in own.iter().filter(|ingress| ingress["spec"]["tls"].is_null()) {
+            for plain in own.iter().filter(|ingress| ingress.ingress_spec().tls.is_none()) {
                 // It must not redirect before there is a certificate. The rollout removes the annotation.
-                let mut plain = live::portable(plain);
-                plain["metadata"]["annotations"]["ingress.corten.dev/ssl-redirect"] = json!("false");
-                cluster.apply(&plain).await?;
+                cluster.apply(&live::portable(plain)?.annotated("ingress.corten.dev/ssl-redirect", "false")?).await?;
             }
             self.verify(site).await
         };
@@ -132,7 +133,8 @@ impl<'a> Sites<'a> {
         let path = format!("/.well-known/corten-deploy/{token}");
         // The request does not reveal it, so no other server can echo it.
         let location = format!("{}/{}", site.url, Random::system().suffix(16));
-        let ingress = self.cluster.create(&self.temporary_ingress(site, &token, &path, &location)).await?;
+        let ingress =
+            self.cluster.create(&Object::new(self.temporary_ingress(site, &token, &path, &location))?).await?;
         let probe = async |trust: Trust| {
             let response = get(&format!("{}{path}", site.url), trust).await?;
             let is_ours = response.headers().get(http::header::LOCATION).is_some_and(|found| *found == *location);
@@ -180,7 +182,7 @@ impl<'a> Sites<'a> {
             "metadata": {
                 "name": format!("deploy-check-{token}"),
                 "annotations": {"ingress.corten.dev/temporal-redirect": location},
-                "ownerReferences": owned_by(&self.lock.lease),
+                "ownerReferences": self.lock.lease.as_owner(),
             },
             "spec": {
                 "ingressClassName": INGRESS_CLASS,
@@ -193,7 +195,7 @@ impl<'a> Sites<'a> {
     /// Repeats an attempt until the timeout, and returns its last result. Fails at a fatal event of `ingress`.
     async fn retry(
         &self,
-        ingress: Option<&Value>,
+        ingress: Option<&Object>,
         timeout: Duration,
         attempt: impl AsyncFn() -> anyhow::Result<()>,
     ) -> anyhow::Result<anyhow::Result<()>> {
@@ -211,19 +213,21 @@ impl<'a> Sites<'a> {
     }
 
     /// Returns the message of an event of an Ingress that has one of these reasons.
-    async fn event(&self, ingress: &Value, reasons: &[&str]) -> anyhow::Result<Option<String>> {
-        let params = ListParams::default().fields(&format!("involvedObject.name={}", name(ingress)));
+    async fn event(&self, ingress: &Object, reasons: &[&str]) -> anyhow::Result<Option<String>> {
+        let params = ListParams::default().fields(&format!("involvedObject.name={}", ingress.name()));
         let (events, _) = self.cluster.search(Kind::Event, Some(&self.cluster.namespace), &params).await?;
-        let found = events.iter().find(|event| reasons.contains(&text(&event["reason"])));
-        Ok(found.map(|event| text(&event["message"]).to_owned()))
+        let found =
+            events.iter().filter_map(Object::typed::<Event>).find(|event| reasons.contains(&text(&event.reason)));
+        Ok(found.map(|event| text(&event.message).to_owned()))
     }
 
-    async fn dns_hint(&self, host: &str, ingress: &Value) -> anyhow::Result<String> {
+    async fn dns_hint(&self, host: &str, ingress: &Object) -> anyhow::Result<String> {
         if let Some(message) = self.event(ingress, &["PortUnavailable"]).await? {
             return Ok(message);
         }
-        let live = self.cluster.get(Kind::Ingress, name(ingress)).await?.unwrap_or_default();
-        let ours = items(&live["status"]["loadBalancer"]["ingress"]).iter().map(|entry| text(&entry["ip"]).to_owned());
+        let live = self.cluster.get(Kind::Ingress, ingress.name()).await?;
+        let status = live.as_ref().and_then(|live| live.typed::<Ingress>()?.status.as_ref()?.load_balancer.as_ref());
+        let ours = status.iter().flat_map(|it| it.ingress.iter().flatten()).map(|entry| text(&entry.ip).to_owned());
         let found =
             tokio::net::lookup_host((host, 0)).await.into_iter().flatten().map(|address| address.ip().to_string());
         let list =
@@ -238,9 +242,9 @@ impl<'a> Sites<'a> {
 }
 
 /// Whether an Ingress has a rule for the root of a host.
-fn serves(ingress: &Value, host: &str) -> bool {
-    let rules = items(&ingress["spec"]["rules"]).iter().filter(|rule| rule["host"] == host);
-    rules.flat_map(|rule| items(&rule["http"]["paths"])).any(|path| path["path"] == "/")
+fn serves(ingress: &Object, host: &str) -> bool {
+    let rules = ingress.ingress_rules().filter(|rule| text(&rule.host) == host);
+    rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).any(|path| text(&path.path) == "/")
 }
 
 /// The certificate is for the host, but from an unknown CA.

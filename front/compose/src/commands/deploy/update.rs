@@ -1,18 +1,17 @@
 //! The steps of a deployment, and the way back from each.
 
 use anyhow::{Context, anyhow};
-use serde_json::Value;
 
 use super::site::Sites;
 use super::{Arguments, compose_command, findings, old_images};
-use crate::cluster::{Cluster, Kind, Watcher};
+use crate::cluster::{Cluster, Watcher};
 use crate::commands::release::Release;
 use crate::commands::up::plan::{Plan, Request};
 use crate::commands::up::rollout::{Rollout, Until};
 use crate::commands::up::{docker_volumes, images};
 use crate::commands::{Connection, Signals, live, release, rollback, wait_timeout};
-use crate::json::{items, name, number, text};
 use crate::load::Project;
+use crate::object::{Kind, Object, count};
 
 pub(super) struct Update<'a> {
     pub(super) arguments: &'a Arguments,
@@ -65,7 +64,7 @@ impl Update<'_> {
     }
 
     /// Builds the images and checks the new host names. Returns the project's objects too.
-    async fn prepare(&self) -> anyhow::Result<(Plan, Vec<Value>, Watcher)> {
+    async fn prepare(&self) -> anyhow::Result<(Plan, Vec<Object>, Watcher)> {
         let request = Request {
             services: &[],
             images: &images::Options::always_build(),
@@ -105,7 +104,7 @@ impl Update<'_> {
     async fn roll_out(
         &self,
         plan: &mut Plan,
-        existing: &[Value],
+        existing: &[Object],
         watcher: Watcher,
         signals: &mut Signals,
     ) -> anyhow::Result<()> {
@@ -136,15 +135,14 @@ impl Update<'_> {
     }
 
     /// Returns the whole project to its last release, if that was serving.
-    async fn restore(&self, existing: &[Value]) -> anyhow::Result<()> {
+    async fn restore(&self, existing: &[Object]) -> anyhow::Result<()> {
         let cluster = self.cluster;
-        if existing.iter().all(|object| number(&object["status"]["readyReplicas"]) == 0) {
+        if existing.iter().all(|object| count(object.deployment_status().ready_replicas) == 0) {
             eprintln!("there is no release to return to; see `{} logs`, or use `down`", compose_command(cluster));
             return Ok(());
         }
-        let is_recorded =
-            |object: &&Value| live::is_workload(object) || live::NETWORK_KINDS.contains(&Kind::of(object));
-        let before: Vec<Value> = existing.iter().filter(is_recorded).map(live::portable).collect();
+
+        let before = live::all_portable(existing.iter().filter(|it| release::is_recorded(it)))?;
         // A quota may have left no room for the record.
         let (recorded, record) = release::previous(cluster).await?.filter(|(_, it)| release::is_pending(it)).unzip();
         let mut release = recorded.unwrap_or_else(|| Release::new(before.clone()));
@@ -164,9 +162,10 @@ impl Update<'_> {
     }
 }
 
-fn is_rolled_out(object: &Value) -> bool {
-    let has_all = |field: &&str| number(&object["status"][*field]) == number(&object["spec"]["replicas"]);
-    Kind::of(object) != Kind::Deployment || ["replicas", "updatedReplicas", "readyReplicas"].iter().all(has_all)
+fn is_rolled_out(object: &Object) -> bool {
+    let status = object.deployment_status();
+    let counts = [status.replicas, status.updated_replicas, status.ready_replicas];
+    object.kind() != Kind::Deployment || counts.map(count) == [object.scale(); 3]
 }
 
 async fn interruptible<T>(signals: &mut Signals, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -177,12 +176,12 @@ async fn interruptible<T>(signals: &mut Signals, work: impl Future<Output = anyh
 }
 
 /// Options are not stored, so a forgotten `--env` removes its variable.
-fn warn_of_lost_variables(plan: &Plan, existing: &[Value]) {
-    fn variables(workload: &Value) -> impl Iterator<Item = &str> {
-        items(&workload["spec"]["template"]["spec"]["containers"][0]["env"]).iter().map(|it| text(&it["name"]))
+fn warn_of_lost_variables(plan: &Plan, existing: &[Object]) {
+    fn variables(workload: &Object) -> impl Iterator<Item = &str> {
+        workload.container().env.iter().flatten().map(|variable| &*variable.name)
     }
     for workload in &plan.manifests.workloads {
-        let before = existing.iter().filter(|old| name(old) == workload.id).flat_map(variables);
+        let before = existing.iter().filter(|old| old.name() == workload.id).flat_map(variables);
         let lost: Vec<&str> = before.filter(|old| variables(&workload.object).all(|new| new != *old)).collect();
         if !lost.is_empty() {
             eprintln!("warning: {} no longer has the variables {}", workload.name, lost.join(", "));

@@ -11,12 +11,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::bail;
+use corten_api::api::core::v1::HostPathVolumeSource;
 use corten_api::well_known::HOSTNAME_LABEL;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::cluster::Kind;
 use crate::commands::bind_record::Location;
-use crate::json::{items, name, text};
+use crate::json::template_mut;
+use crate::object::{Kind, Object, entry, pods, text};
 use crate::translate::Manifests;
 
 /// Directories that hold no data of a service. A reboot empties them, or the node maps them elsewhere.
@@ -29,10 +30,10 @@ struct Bind<'a> {
 }
 
 /// Refuses to separate a service from its data, and returns warnings. A `removed` orphan may be a renamed service.
-pub(super) fn check(manifests: &Manifests, live: &[Value], removed: &[&Value]) -> anyhow::Result<Vec<String>> {
+pub(super) fn check(manifests: &Manifests, live: &[Object], removed: &[&Object]) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
     for workload in &manifests.workloads {
-        let predecessors = live.iter().find(|old| name(old) == workload.id).map_or(removed.to_vec(), |old| vec![old]);
+        let predecessors = live.iter().find(|old| old.name() == workload.id).map_or(removed.to_vec(), |old| vec![old]);
         for old in predecessors {
             warnings.extend(compare(old, &workload.object)?);
         }
@@ -44,12 +45,12 @@ pub(super) fn check(manifests: &Manifests, live: &[Value], removed: &[&Value]) -
 /// is refused.
 pub(super) fn check_recorded(
     manifests: &Manifests,
-    live: &[Value],
+    live: &[Object],
     locations: &BTreeMap<String, Location>,
     record: &str,
 ) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
-    for workload in manifests.workloads.iter().filter(|workload| live.iter().all(|old| name(old) != workload.id)) {
+    for workload in manifests.workloads.iter().filter(|workload| live.iter().all(|old| old.name() != workload.id)) {
         let (service, to) = (&workload.id, node(&workload.object));
         let Some(Location { node: from, sources }) = locations.get(service).filter(|old| old.node != to) else {
             continue;
@@ -60,7 +61,7 @@ pub(super) fn check_recorded(
                 bail!(
                     "{service} would start on an empty {source} on {to}, but its data is in {previous} on {from}: run `up` \
                      on {from}, or copy the data here; to start empty, run `kubectl delete configmap {record} -n {}`",
-                    name(&manifests.namespace)
+                    manifests.namespace.name()
                 );
             }
             warnings.push(format!("{service} now mounts {source} on {to} in place of {previous} on {from}"));
@@ -70,15 +71,15 @@ pub(super) fn check_recorded(
 }
 
 /// Returns where a workload has data in bind mounts, if it has any.
-pub(in crate::commands) fn location(workload: &Value) -> Option<Location> {
+pub(in crate::commands) fn location(workload: &Object) -> Option<Location> {
     let writable = binds(workload).filter(|bind| bind.is_writable);
     let sources: BTreeMap<_, _> = writable.map(|bind| (bind.target.to_owned(), bind.source.to_owned())).collect();
     (!sources.is_empty()).then(|| Location { node: node(workload).to_owned(), sources })
 }
 
-fn compare(old: &Value, new: &Value) -> anyhow::Result<Vec<String>> {
+fn compare(old: &Object, new: &Object) -> anyhow::Result<Vec<String>> {
     let [from, to] = [old, new].map(node);
-    let service = name(new);
+    let service = new.name();
     let mut warnings = Vec::new();
     for before in binds(old) {
         let successor = binds(new).find(|bind| bind.target == before.target);
@@ -94,13 +95,13 @@ fn compare(old: &Value, new: &Value) -> anyhow::Result<Vec<String>> {
             bail!(
                 "{service} would move from {from} to {to}, away from its data in {previous}: run `up` on {from}; or, to \
                  move it, run `kubectl delete {} {} -n {}`, copy the data to {source} here, and run `up` again",
-                Kind::of(old).name().to_lowercase(),
-                name(old),
-                text(&new["metadata"]["namespace"])
+                old.kind().name().to_lowercase(),
+                old.name(),
+                new.namespace()
             );
         }
         // The output of a one-off service is commonly deleted between runs.
-        if is_missing(source) && source == previous && Kind::of(old) != Kind::Job {
+        if is_missing(source) && source == previous && old.kind() != Kind::Job {
             bail!(
                 "the bind mount {source} of {service} is missing: restore it, or create the directory to start empty"
             );
@@ -115,33 +116,34 @@ fn compare(old: &Value, new: &Value) -> anyhow::Result<Vec<String>> {
 
 /// Creates the missing sources of a workload's bind mounts, and sets their types. Returns warnings. Call it when the
 /// dependencies have run, because they may create a source.
-pub(in crate::commands) fn prepare(workload: &mut Value, live: Option<&Value>) -> Vec<String> {
+pub(in crate::commands) fn prepare(workload: &mut Object, live: Option<&Object>) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
-    let list = workload.pointer_mut("/spec/template/spec/volumes").and_then(Value::as_array_mut);
-    for source in list.into_iter().flatten().filter_map(|volume| volume.get_mut("hostPath")) {
-        let path = text(&source["path"]).to_owned();
-        let previous = live.into_iter().flat_map(volumes).find(|volume| volume["hostPath"]["path"] == path);
-        let previous = previous.map_or("", |volume| text(&volume["hostPath"]["type"]));
-        let kind = match live.map(Kind::of) {
-            _ if is_system_path(&path) => "",
+    let mut json = workload.json().clone();
+    for (index, volume) in pods::volumes(workload).enumerate() {
+        let Some(HostPathVolumeSource { path, .. }) = &volume.host_path else { continue };
+        let previous = live.into_iter().flat_map(host_paths).find(|source| source.path == *path);
+        let previous = previous.map_or("", |source| text(&source.type_));
+        let kind = match live.map(Object::kind) {
+            _ if is_system_path(path) => "",
             // The template of a running Job is immutable.
             Some(Kind::Job) => previous,
-            _ => create(Path::new(&path)).unwrap_or_else(|error| {
+            _ => create(Path::new(path)).unwrap_or_else(|error| {
                 let warning = format!("cannot prepare {path}, so the node creates it whenever it is missing: {error}");
                 warnings.extend(previous.is_empty().then_some(warning));
                 previous
             }),
         };
         if !kind.is_empty() {
-            source["type"] = json!(kind);
+            template_mut(&mut json)["spec"]["volumes"][index]["hostPath"]["type"] = json!(kind);
         }
     }
-    warnings
+    *workload = Object::new(json)?;
+    Ok(warnings)
 }
 
 /// Returns the `hostPath` types of a workload.
-pub(super) fn types(workload: &Value) -> impl Iterator<Item = &str> {
-    volumes(workload).iter().map(|volume| text(&volume["hostPath"]["type"])).filter(|kind| !kind.is_empty())
+pub(super) fn types(workload: &Object) -> impl Iterator<Item = &str> {
+    host_paths(workload).map(|source| text(&source.type_)).filter(|kind| !kind.is_empty())
 }
 
 /// Creates a directory unless the path exists, and returns its `hostPath` type.
@@ -168,19 +170,18 @@ fn is_empty(path: &str) -> bool {
     is_missing(path) || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
 }
 
-pub(super) fn node(workload: &Value) -> &str {
-    text(&workload["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL])
+pub(super) fn node(workload: &Object) -> &str {
+    entry(&workload.pod_spec().node_selector, HOSTNAME_LABEL)
 }
 
-fn volumes(workload: &Value) -> &[Value] {
-    items(&workload["spec"]["template"]["spec"]["volumes"])
+fn host_paths(workload: &Object) -> impl Iterator<Item = &HostPathVolumeSource> {
+    pods::volumes(workload).flat_map(|volume| &volume.host_path)
 }
 
-fn binds(workload: &Value) -> impl Iterator<Item = Bind<'_>> {
-    items(&workload["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]).iter().filter_map(|mount| {
-        let volume = volumes(workload).iter().find(|volume| volume["name"] == mount["name"])?;
-        let source = volume["hostPath"]["path"].as_str().filter(|path| !is_system_path(path))?;
-        Some(Bind { source, target: text(&mount["mountPath"]), is_writable: mount["readOnly"] != true })
+fn binds(workload: &Object) -> impl Iterator<Item = Bind<'_>> {
+    pods::mounts(workload).filter_map(|(mount, volume)| {
+        let source = &volume.host_path.as_ref().filter(|source| !is_system_path(&source.path))?.path;
+        Some(Bind { source, target: &mount.mount_path, is_writable: mount.read_only != Some(true) })
     })
 }
 
@@ -213,8 +214,8 @@ mod tests {
             ("node-2", "@/full:/d:ro", "@/full:/d:ro", "now mounts /"),
             ("node-2", "/run/x:/d", "/run/x:/d", "Ok([])"),
         ] {
-            let mut live = [manifests(dir.path(), "a", before).workloads.remove(0).object];
-            live[0]["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL] = json!(node);
+            let pin = |json: &mut _| template_mut(json)["spec"]["nodeSelector"][HOSTNAME_LABEL] = json!(node);
+            let live = [manifests(dir.path(), "a", before).workloads[0].object.edited(pin).unwrap()];
             for (service, removed) in [("a", &[][..]), ("renamed", &[&live[0]])] {
                 let result = format!("{:?}", check(&manifests(dir.path(), service, after), &live, removed));
                 assert!(result.contains(expected), "{node} {before} {after}: {result}");
@@ -245,7 +246,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("file"), "").unwrap();
         let mut object = manifests(dir.path(), "a", "@/new/data:/a, @/file:/b, /run:/c").workloads.remove(0).object;
-        assert_eq!(prepare(&mut object, None), [""; 0]);
+        assert_eq!(prepare(&mut object, None).unwrap(), [""; 0]);
         assert_eq!(types(&object).collect::<Vec<_>>(), ["Directory", "File"]);
         assert!(dir.path().join("new/data").is_dir());
     }

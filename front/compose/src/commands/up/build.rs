@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
-use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::commands::Connection;
 use crate::commands::live::workload_of;
 use crate::images::{BuildRequest, LocalImage};
 use crate::load::Project;
-use crate::translate::{names, required_architecture};
+use crate::names;
+use crate::object::Object;
+use crate::translate::required_architecture;
 
 /// Builds on this node, or else remotely. Returns the image of a remote build.
 pub(in crate::commands) async fn run(
@@ -55,7 +56,7 @@ pub(in crate::commands) fn order<'a>(project: &'a Project, services: &'a [String
 }
 
 /// Returns the build of a service. It keeps the architecture of its `live` workload, whose volumes cannot move.
-pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Value]) -> anyhow::Result<BuildRequest> {
+pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Object]) -> anyhow::Result<BuildRequest> {
     let service = project.resource("services", name).unwrap_or(&project.defined[name]);
     let build = service.get("build").unwrap_or(service);
     let owned = |key: &str| build.text(key).map(str::to_owned);
@@ -78,7 +79,9 @@ pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Value]
             *context = format!("docker-image://{}", project.image(base));
         }
     }
-    let running = workload_of(live, name)["spec"]["template"]["spec"]["nodeSelector"][names::ARCHITECTURE].as_str();
+    let running = workload_of(live, name)
+        .and_then(|it| it.pod_spec().node_selector.as_ref()?.get(names::ARCHITECTURE))
+        .map(String::as_str);
     Ok(BuildRequest {
         context: context.to_owned(),
         dockerfile: build.text("dockerfile").map(|file| Path::new(context).join(file)),

@@ -1,42 +1,52 @@
 //! Fits a project's claims to the existing ones, whose class is fixed and whose size only grows.
 
-use corten_api::local_volume::bytes;
-use serde_json::Value;
+use std::collections::BTreeMap;
 
-use crate::cluster::{Cluster, Kind};
-use crate::json::{name, text};
+use corten_api::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimStatus};
+use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use corten_api::local_volume::bytes;
+use serde_json::json;
+
+use crate::cluster::Cluster;
+use crate::object::{Kind, Object, text};
 use crate::translate::{Manifests, STORAGE_KEY};
 
 /// Returns a message for each claim that cannot become what its file asks for.
 pub(in crate::commands) async fn align(cluster: &Cluster, manifests: &mut Manifests) -> anyhow::Result<Vec<String>> {
-    let mut claims = manifests.shared.iter_mut().filter(|object| Kind::of(object) == Kind::Claim).peekable();
+    let mut claims = manifests.shared.iter_mut().filter(|object| object.kind() == Kind::Claim).peekable();
     if claims.peek().is_none() {
         return Ok(Vec::new());
     }
     let existing = cluster.list(&[Kind::Claim]).await?;
-    let fit_existing = |claim: &mut Value| {
-        let live = existing.iter().find(|live| name(live) == name(claim))?;
-        fit(claim, live, &cluster.namespace)
-    };
-    Ok(claims.filter_map(fit_existing).collect())
+    let mut messages = Vec::new();
+    for claim in claims {
+        if let Some(live) = existing.iter().find(|live| live.name() == claim.name()) {
+            messages.extend(conflict(claim, live, &cluster.namespace));
+            *claim = fit(claim, live)?;
+        }
+    }
+    Ok(messages)
 }
 
-fn fit(claim: &mut Value, live: &Value, namespace: &str) -> Option<String> {
-    let size = |amounts: &Value| bytes(text(&amounts["storage"]));
-    let spec = &mut claim["spec"];
-    let claim = name(live);
-    let wanted = size(&spec["resources"]["requests"]);
-    let is_bound = live["status"]["phase"] == "Bound";
-    let is_stuck =
-        !is_bound && spec["storageClassName"].is_string() && wanted != size(&live["spec"]["resources"]["requests"]);
+fn fit(claim: &Object, live: &Object) -> anyhow::Result<Object> {
     // A request that could not be met may be lowered again.
-    if !is_bound || wanted <= size(&live["status"]["capacity"]) {
-        spec["resources"] = live["spec"]["resources"].clone();
-    }
-    let class = live["spec"]["storageClassName"].as_str()?;
-    let wanted = std::mem::replace(&mut spec["storageClassName"], class.into());
-    let other_class = wanted.as_str().filter(|wanted| *wanted != class);
-    if is_stuck || (!is_bound && other_class.is_some()) {
+    let grows = bound_status(live).is_some_and(|status| requested(claim) > size(status.capacity.as_ref()));
+    claim.edited(|claim| {
+        if !grows {
+            claim["spec"]["resources"] = live.spec_json()["resources"].clone();
+        }
+        if let Some(class) = &live.claim_spec().storage_class_name {
+            claim["spec"]["storageClassName"] = json!(class);
+        }
+    })
+}
+
+fn conflict(wanted: &Object, live: &Object, namespace: &str) -> Option<String> {
+    let (claim, class) = (live.name(), live.claim_spec().storage_class_name.as_deref()?);
+    let wanted_class = wanted.claim_spec().storage_class_name.as_deref();
+    let other_class = wanted_class.filter(|wanted| *wanted != class);
+    let is_resized = wanted_class.is_some() && requested(wanted) != requested(live);
+    if bound_status(live).is_none() && (is_resized || other_class.is_some()) {
         return Some(format!(
             "the volume {claim} is still waiting for other storage than {STORAGE_KEY} asks for: run `down`, and \
              `kubectl delete pvc {claim} -n {namespace}`"
@@ -50,9 +60,21 @@ fn fit(claim: &mut Value, live: &Value, namespace: &str) -> Option<String> {
     })
 }
 
+fn bound_status(claim: &Object) -> Option<&PersistentVolumeClaimStatus> {
+    claim.typed::<PersistentVolumeClaim>()?.status.as_ref().filter(|status| text(&status.phase) == "Bound")
+}
+
+fn requested(claim: &Object) -> u64 {
+    size(claim.claim_spec().resources.as_ref().and_then(|resources| resources.requests.as_ref()))
+}
+
+fn size(amounts: Option<&BTreeMap<String, Quantity>>) -> u64 {
+    bytes(amounts.and_then(|amounts| amounts.get("storage")).map_or("", |size| &size.0))
+}
+
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::Value;
 
     use super::*;
 
@@ -60,21 +82,24 @@ mod tests {
     fn a_claim_keeps_its_class_and_never_shrinks() {
         let spec = |class: Option<&str>, size: &str| json!({"storageClassName": class, "resources": {"requests": {"storage": size}}});
         let status = json!({"phase": "Bound", "capacity": {"storage": "2Gi"}});
-        let live = |size| json!({"metadata": {"name": "db"}, "spec": spec(Some("a"), size), "status": status});
+        let claim = |spec: Value, status: &Value| {
+            let json =
+                json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "db"}, "spec": spec, "status": status});
+            Object::new(json).unwrap()
+        };
         for (class, size, requested, expected, differs) in [
             (None, "1Gi", "2Gi", "2Gi", false),
             (Some("a"), "3Gi", "2Gi", "3Gi", false),
             (Some("a"), "3Gi", "9Ti", "3Gi", false),
             (Some("b"), "2Gi", "2Gi", "2Gi", true),
         ] {
-            let mut claim = json!({"spec": spec(class, size)});
-            let message = fit(&mut claim, &live(requested), "p");
-            assert_eq!(claim["spec"], spec(Some("a"), expected));
+            let (wanted, live) = (claim(spec(class, size), &json!(null)), claim(spec(Some("a"), requested), &status));
+            let message = conflict(&wanted, &live, "p");
+            assert_eq!(*fit(&wanted, &live).unwrap().spec_json(), spec(Some("a"), expected));
             assert_eq!(message.is_some_and(|text| text.contains("move p/db --class b")), differs);
         }
-        let mut pending = live("9Ti");
-        pending["status"] = json!({"phase": "Pending"});
-        let message = |size| fit(&mut json!({"spec": spec(Some("a"), size)}), &pending, "p").unwrap_or_default();
+        let pending = claim(spec(Some("a"), "9Ti"), &json!({"phase": "Pending"}));
+        let message = |size| conflict(&claim(spec(Some("a"), size), &json!(null)), &pending, "p").unwrap_or_default();
         assert!(message("9Ti").is_empty() && message("1Gi").contains("delete pvc db -n p"));
     }
 }

@@ -6,12 +6,15 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::cluster::{Cluster, Kind, pods};
+use crate::cluster::Cluster;
 use crate::images::Registries;
-use crate::json::{is_terminating, label, text};
-use crate::translate::{Workload, names};
+use crate::json::template_mut;
+use crate::names;
+use crate::object::{Kind, Object, pods, text};
+use crate::translate::Workload;
 
 pub(super) const NAME: &str = "compose-registry-credentials";
 const KEY: &str = ".dockerconfigjson";
@@ -21,6 +24,22 @@ pub(in crate::commands) struct Credentials {
     stored: Map<String, Value>,
     /// This user's entries that differ from those.
     added: Map<String, Value>,
+}
+
+/// The content of the Secret.
+#[derive(Deserialize)]
+struct DockerConfig {
+    auths: Option<Map<String, Value>>,
+}
+
+/// One of its entries, or what a credential helper has returned.
+#[derive(Deserialize)]
+struct Login {
+    auth: Option<String>,
+    username: Option<String>,
+    password: Option<String>,
+    identitytoken: Option<String>,
+    registrytoken: Option<String>,
 }
 
 impl Credentials {
@@ -36,8 +55,7 @@ impl Credentials {
         let mut credentials = Self { stored, added: Map::new() };
         let mut asked = BTreeSet::new();
         for workload in workloads {
-            let template = &mut workload.object["spec"]["template"];
-            let Some(host) = registries.host_of(pods::image(template)) else { continue };
+            let Some(host) = registries.host_of(pods::image(&workload.object)) else { continue };
             if asked.insert(host.clone())
                 && let Some(entry) =
                     login(registries, &host).filter(|entry| credentials.stored.get(&host) != Some(entry))
@@ -45,7 +63,9 @@ impl Credentials {
                 credentials.added.insert(host.clone(), entry);
             }
             if credentials.stored.contains_key(&host) || credentials.added.contains_key(&host) {
-                template["spec"]["imagePullSecrets"] = json!([{"name": cluster.scope.record(NAME)}]);
+                let secrets = json!([{"name": cluster.scope.record(NAME)}]);
+                workload.object =
+                    workload.object.edited(|json| template_mut(json)["spec"]["imagePullSecrets"] = secrets)?;
             }
         }
         Ok(credentials)
@@ -59,7 +79,7 @@ impl Credentials {
     pub(in crate::commands) async fn store(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         if !self.added.is_empty() {
             self.stored.extend(self.added.clone());
-            cluster.apply(&secret(cluster, &self.stored)).await?;
+            cluster.apply(&secret(cluster, &self.stored)?).await?;
         }
         for host in std::mem::take(&mut self.added).keys() {
             eprintln!("registry {host}: credentials stored in Secret {}", cluster.scope.record(NAME));
@@ -68,31 +88,31 @@ impl Credentials {
     }
 }
 
-/// Removes the credentials of the registries from which none of these pods and pod templates has its image.
-pub(super) async fn prune(cluster: &Cluster, registries: &dyn Registries, pods: &[&Value]) -> anyhow::Result<()> {
-    let present = pods.iter().filter(|pod| !is_terminating(pod));
+/// Removes the credentials of the registries from which none of these pods and workloads has its image.
+pub(super) async fn prune(cluster: &Cluster, registries: &dyn Registries, pods: &[&Object]) -> anyhow::Result<()> {
+    let present = pods.iter().filter(|pod| pod.is_workload() || !pod.is_terminating());
     let used: BTreeSet<String> = present.filter_map(|pod| registries.host_of(pods::image(pod))).collect();
     let mut entries = read(cluster).await?;
     let count = entries.len();
     entries.retain(|host, _| used.contains(host));
     match entries.len() {
         remaining if remaining == count => Ok(()),
-        0 => cluster.delete(&secret(cluster, &entries)).await,
-        _ => cluster.apply(&secret(cluster, &entries)).await.map(drop),
+        0 => cluster.delete(&secret(cluster, &entries)?).await,
+        _ => cluster.apply(&secret(cluster, &entries)?).await.map(drop),
     }
 }
 
 /// Returns this user's entry for a registry, in the form that nodes read.
 fn login(registries: &dyn Registries, host: &str) -> Option<Value> {
     let found = registries.login(host).inspect_err(|error| eprintln!("warning: no credentials for {host}: {error:#}"));
-    let found = found.ok()??;
-    if !text(&found["identitytoken"]).is_empty() || !text(&found["registrytoken"]).is_empty() {
+    let found = Login::deserialize(found.ok()??).ok()?;
+    if !text(&found.identitytoken).is_empty() || !text(&found.registrytoken).is_empty() {
         eprintln!("warning: nodes cannot use the token that `docker login` has for {host}: log in with a password");
         return None;
     }
-    let auth = match text(&found["username"]) {
-        "" => text(&found["auth"]).to_owned(),
-        user => BASE64_STANDARD.encode(format!("{user}:{}", text(&found["password"]))),
+    let auth = match text(&found.username) {
+        "" => text(&found.auth).to_owned(),
+        user => BASE64_STANDARD.encode(format!("{user}:{}", text(&found.password))),
     };
     (!auth.is_empty()).then(|| json!({"auth": auth}))
 }
@@ -100,16 +120,15 @@ fn login(registries: &dyn Registries, host: &str) -> Option<Value> {
 async fn read(cluster: &Cluster) -> anyhow::Result<Map<String, Value>> {
     let Some(secret) = cluster.get(Kind::Secret, &cluster.scope.record(NAME)).await? else { return Ok(Map::new()) };
     ensure!(
-        label(&secret, names::PROJECT) == cluster.project,
+        secret.label(names::PROJECT) == cluster.project,
         "Secret {} exists in namespace {}, and is not part of the project",
         cluster.scope.record(NAME),
         cluster.namespace
     );
-    let config: Value = serde_json::from_slice(&BASE64_STANDARD.decode(text(&secret["data"][KEY]))?)?;
-    Ok(config["auths"].as_object().cloned().unwrap_or_default())
+    Ok(serde_json::from_slice::<DockerConfig>(secret.secret_data(KEY))?.auths.unwrap_or_default())
 }
 
-fn secret(cluster: &Cluster, entries: &Map<String, Value>) -> Value {
+fn secret(cluster: &Cluster, entries: &Map<String, Value>) -> anyhow::Result<Object> {
     let config = BASE64_STANDARD.encode(json!({"auths": entries}).to_string());
     cluster.object(
         Kind::Secret,

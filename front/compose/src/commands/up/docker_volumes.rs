@@ -11,11 +11,13 @@ use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use serde_json::{Value, json};
+use corten_api::Typed;
+use corten_api::api::core::v1::PersistentVolume;
+use serde_json::json;
 
-use crate::cluster::{Cluster, Kind};
-use crate::json::{annotation, name, text};
+use crate::cluster::Cluster;
 use crate::load::Project;
+use crate::object::{Kind, Object, text};
 use crate::translate::{Manifests, STORAGE_KEY, Target, claim_name, claim_spec};
 
 /// Annotation of a claim: the directory that is still to be copied to it.
@@ -67,7 +69,7 @@ pub(super) async fn choose(
         let candidates = data_dirs.iter().map(|dir| dir.join("volumes").join(&volume).join("_data"));
         let found: Vec<PathBuf> = candidates.filter(|dir| !volume.contains('/') && has_files(dir)).collect();
         let source = match (cluster.get(Kind::Claim, &claim).await?, &found[..]) {
-            (Some(live), _) => match annotation(&live, SOURCE) {
+            (Some(live), _) => match live.annotation(SOURCE) {
                 "" if options.copy_volumes.is_some() && !found.is_empty() => {
                     eprintln!("warning: the volume {claim} exists, so {volume} is not copied");
                     continue;
@@ -155,22 +157,21 @@ impl Copy {
 
     /// Creates the claim on this node, and fills it.
     pub(super) async fn run(&self, cluster: &Cluster, manifests: &Manifests, target: &Target) -> anyhow::Result<()> {
-        let is_claim = |object: &&Value| Kind::of(object) == Kind::Claim && name(object) == self.claim;
-        let claim = manifests.shared.iter().find(is_claim).cloned().unwrap_or_else(|| {
+        let is_claim = |object: &&Object| object.kind() == Kind::Claim && object.name() == self.claim;
+        let claim = manifests.shared.iter().find(is_claim).cloned().map_or_else(|| {
             let spec = claim_spec();
-            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": self.claim}, "spec": spec})
-        });
-        let mut marked = claim.clone();
-        marked["metadata"]["annotations"][SOURCE] = json!(self.source);
+            Object::new(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": self.claim}, "spec": spec}))
+}, Ok)?;
+        let marked = claim.annotated(SOURCE, &self.source.to_string_lossy())?;
         eprintln!("volume {}: copying {}", self.claim, self.source.display());
         cluster.apply(&marked).await?;
         let workload =
             manifests.workloads.first().context("`run` cannot copy a volume: use `up --copy-volumes` first")?;
         super::probe::mount_here(cluster, target, workload, &self.claim).await?;
-        let bound = cluster.get(Kind::Claim, &self.claim).await?.unwrap_or_default();
-        let volume: Value =
-            cluster.read(&format!("/api/v1/persistentvolumes/{}", text(&bound["spec"]["volumeName"]))).await?;
-        let path = Path::new(text(&volume["spec"]["local"]["path"]));
+        let bound = cluster.get(Kind::Claim, &self.claim).await?;
+        let name = bound.as_ref().map_or("", |bound| text(&bound.claim_spec().volume_name));
+        let volume = PersistentVolume::from_value(cluster.read(&format!("/api/v1/persistentvolumes/{name}")).await?)?;
+        let path = &PathBuf::from(volume.spec.and_then(|spec| spec.local).unwrap_or_default().path);
         ensure!(
             path.is_dir(),
             "the volume {} is not a directory of this node: delete its claim, and copy {} with a pod",

@@ -9,10 +9,11 @@ use super::plan::Plan;
 use super::preflight::needs_recreation;
 use super::rollout::{must_replace, updated_object};
 use super::{prune, revision};
-use crate::cluster::Kind;
 use crate::commands::live;
-use crate::json::{items, label, name, number, text};
-use crate::translate::{Workload, names};
+use crate::json::{items, text};
+use crate::names;
+use crate::object::{Kind, Object};
+use crate::translate::Workload;
 
 /// The fields of a pod template that stand for a key of the Compose file.
 const KEYS: [(&str, &str); 17] = [
@@ -63,51 +64,51 @@ pub(super) async fn report(plan: &Plan) -> anyhow::Result<()> {
     let network = plan.manifests.workloads.iter().flat_map(|workload| &workload.network);
     for object in plan.manifests.shared.iter().chain(network) {
         let change = describe_object(plan, object, has_namespace).await?;
-        lines.extend(change.map(|change| format!("{} {}: {change}", Kind::of(object).name(), name(object))));
+        lines.extend(change.map(|change| format!("{} {}: {change}", object.kind().name(), object.name())));
     }
     for object in cluster.list(&live::NETWORK_KINDS).await? {
-        let owner = label(&object, names::SERVICE);
+        let owner = object.label(names::SERVICE);
         if plan.manifests.workloads.iter().any(|workload| workload.id == owner)
             && !prune::is_wanted(&plan.manifests, &object)
         {
-            lines.push(format!("{} {}: would be deleted", Kind::of(&object).name(), name(&object)));
+            lines.push(format!("{} {}: would be deleted", object.kind().name(), object.name()));
         }
     }
     for workload in &plan.manifests.workloads {
         lines.push(format!("{}: {}", workload.name, describe_service(plan, workload, has_namespace).await?));
     }
-    lines.extend(plan.removed.iter().map(|orphan| format!("{}: would be removed", name(orphan))));
+    lines.extend(plan.removed.iter().map(|orphan| format!("{}: would be removed", orphan.name())));
     lines.iter().for_each(|line| say!("{line}"));
     Ok(())
 }
 
-async fn describe_object(plan: &Plan, object: &Value, has_namespace: bool) -> anyhow::Result<Option<String>> {
+async fn describe_object(plan: &Plan, object: &Object, has_namespace: bool) -> anyhow::Result<Option<String>> {
     let cluster = &plan.cluster;
-    let kind = Kind::of(object);
-    let Some(old) = cluster.get(kind, name(object)).await? else {
+    let kind = object.kind();
+    let Some(old) = cluster.get(kind, object.name()).await? else {
         if has_namespace {
             cluster.dry_run(object).await?;
         }
         return Ok(Some("would be created".to_owned()));
     };
     ensure!(
-        label(&old, names::PROJECT) == cluster.project,
+        old.label(names::PROJECT) == cluster.project,
         "{} {} exists in namespace {}, and is not part of the project",
         kind.name(),
-        name(object),
+        object.name(),
         cluster.namespace
     );
     if needs_recreation(&old, object) {
         return Ok(Some("would be replaced, and change its address".to_owned()));
     }
     let new = cluster.dry_run(object).await?;
-    let paths = differences(&live::portable(&old), &live::portable(&new));
+    let paths = differences(live::portable(&old)?.json(), live::portable(&new)?.json());
     Ok((!paths.is_empty()).then(|| format!("would be updated ({})", Vec::from_iter(paths).join(", "))))
 }
 
 async fn describe_service(plan: &Plan, workload: &Workload, has_namespace: bool) -> anyhow::Result<String> {
     let image = &plan.images[&workload.name];
-    let Some(old) = plan.live.iter().find(|old| name(old) == workload.id) else {
+    let Some(old) = plan.live.iter().find(|old| old.name() == workload.id) else {
         if has_namespace {
             plan.cluster.dry_run(&workload.object).await?;
         }
@@ -116,14 +117,14 @@ async fn describe_service(plan: &Plan, workload: &Workload, has_namespace: bool)
     let is_running = !live::has_ended(old, &plan.parts.iter().collect::<Vec<_>>());
     let effect = match workload.stops_first {
         _ if !is_running => "it is not running".to_owned(),
-        _ if Kind::of(old) == Kind::Job || workload.is_job() => "INTERRUPTED, because a Job is replaced".to_owned(),
+        _ if old.kind() == Kind::Job || workload.is_job() => "INTERRUPTED, because a Job is replaced".to_owned(),
         Some(reason) => format!("INTERRUPTED, because {reason}"),
         None => "no interruption".to_owned(),
     };
     if revision::hash(live::revision(old)) != revision::hash(&workload.revision) {
         return Ok(format!("would be updated ({}); {effect}", changed_settings(plan, workload, old).await?));
     }
-    let replicas = number(&old["spec"][if workload.is_job() { "completions" } else { "replicas" }]);
+    let replicas = old.scale();
     let change = match plan.restarts.get(&workload.id) {
         Some(reason) => return Ok(format!("would be restarted, because {reason}; {effect}")),
         None if replicas != workload.replicas => {
@@ -142,16 +143,16 @@ async fn describe_service(plan: &Plan, workload: &Workload, has_namespace: bool)
 }
 
 /// Lists the settings in which a service differs from its live workload.
-async fn changed_settings(plan: &Plan, workload: &Workload, old: &Value) -> anyhow::Result<String> {
-    if Kind::of(old) != Kind::of(&workload.object) {
-        return Ok(format!("it becomes a {}", Kind::of(&workload.object).name()));
+async fn changed_settings(plan: &Plan, workload: &Workload, old: &Object) -> anyhow::Result<String> {
+    if old.kind() != workload.object.kind() {
+        return Ok(format!("it becomes a {}", workload.object.kind().name()));
     }
-    let mut object = updated_object(workload, Some(old), true);
+    let mut object = updated_object(workload, Some(old), true)?;
     if must_replace(workload, old) {
-        object["metadata"]["name"] = format!("check-{}", names::hash(workload.id.as_bytes())).into();
+        object = object.renamed(&format!("check-{}", names::hash(workload.id.as_bytes())))?;
     }
-    let new = live::portable(&plan.cluster.dry_run(&object).await?);
-    let paths = differences(&live::portable(old)["spec"]["template"], &new["spec"]["template"]);
+    let new = live::portable(&plan.cluster.dry_run(&object).await?)?;
+    let paths = differences(live::portable(old)?.template_json(), new.template_json());
     let paths = paths.iter().filter(|path| !DERIVED.iter().any(|derived| is_below(path, derived)));
     let keys: BTreeSet<String> = paths.map(|path| key(path)).collect();
     Ok(if keys.is_empty() { "pull_policy".to_owned() } else { Vec::from_iter(keys).join(", ") })
@@ -209,7 +210,7 @@ mod tests {
     fn differences_have_the_names_of_the_compose_file() {
         let template = |keys: &str| {
             let manifests = convert(&format!("services: {{a: {{{keys}}}}}")).unwrap();
-            manifests.workloads[0].object["spec"]["template"].clone()
+            manifests.workloads[0].object.template_json().clone()
         };
         let old = template("image: i, environment: {A: 1, B: 2, C: 3}");
         let new = template("image: j, environment: {A: 1, B: secret, D: 4}, command: x, user: '1', read_only: true");

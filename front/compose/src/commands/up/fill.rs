@@ -5,13 +5,16 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
+use corten_api::api::core::v1::ContainerStateTerminated;
 use corten_api::well_known::SELECTED_NODE_ANNOTATION;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::progress;
-use crate::cluster::{Cluster, Kind, Watcher, pods, refusals};
-use crate::json::{annotation, clean, name, number, text};
-use crate::translate::{Manifests, Placement, Target, Workload, names};
+use crate::cluster::{Cluster, Watcher, refusals};
+use crate::json::{clean, container_mut};
+use crate::names;
+use crate::object::{Kind, Object, pods, text};
+use crate::translate::{Manifests, Placement, Target, Workload};
 
 /// Takes pairs of source and volume. The marker makes the next run complete a copy that was cut short.
 const SCRIPT: &str = r#"set -e
@@ -31,24 +34,23 @@ pub(in crate::commands) async fn fill(
     manifests: &Manifests,
     target: &Target,
     workload: &Workload,
-    live: Option<&Value>,
+    live: Option<&Object>,
 ) -> anyhow::Result<()> {
     let image = target.images.get(&workload.name);
-    let is_new =
-        |claim: &str| live.is_none_or(|live| pods::claims(&live["spec"]["template"]).all(|mounted| mounted != claim));
+    let is_new = |claim: &str| live.is_none_or(|live| pods::claims(live).all(|mounted| mounted != claim));
     let fills: Vec<_> = workload
         .fills
         .iter()
         .filter(|_| !target.has_pod_options())
         .filter(|fill| is_new(&fill.claim) && image.is_none_or(|image| image.may_contain(&fill.path)))
         .collect();
-    let (template, group) = (&workload.object["spec"]["template"], &workload.volume_group);
+    let (template, group) = (workload.object.template_json(), &workload.volume_group);
     let is_shared = (target.has_other_nodes || target.nodes.is_empty()) && group.services.len() > 1;
     let members = manifests
         .workloads
         .iter()
         .filter(|other| other.name == workload.name || (is_shared && group.services.contains(&other.name)));
-    let claims: BTreeSet<&str> = members.flat_map(|member| pods::claims(&member.object["spec"]["template"])).collect();
+    let claims: BTreeSet<&str> = members.flat_map(|member| pods::claims(&member.object)).collect();
     let unplaced = if is_shared { count_unplaced(cluster, &claims).await? } else { 0 };
     if fills.is_empty() && unplaced == 0 {
         return Ok(());
@@ -87,25 +89,24 @@ pub(in crate::commands) async fn fill(
         let limit = if unplaced == claims.len() { Placement::Required } else { Placement::Preferred };
         group.placement.min(limit).apply(node, &mut pod["spec"]);
     }
-    let mut pod = clean(pod);
+    let pod = Object::new(clean(pod))?;
     // An interrupted `up` may have left one.
     remove(cluster, &pod).await?;
     match cluster.apply(&pod).await {
         // Only if they are required, because the node may have no room for a second pod of that size.
         Err(error) if refusals::is_for_resources(&format!("{error:#}")) => {
-            pod["spec"]["containers"][0]["resources"] = container["resources"].clone();
-            cluster.apply(&pod).await?
+            cluster.apply(&pod.edited(|pod| container_mut(pod)["resources"] = container["resources"].clone())?).await?
         }
         result => result?,
     };
-    let outcome = wait(cluster, name(&pod)).await;
+    let outcome = wait(cluster, pod.name()).await;
     remove(cluster, &pod).await?;
     let state = outcome.map_err(|error| error.context(format!("cannot fill the volumes of {}", workload.name)))?;
     if fills.is_empty() {
         return Ok(());
     }
-    let code = number(&state["exitCode"]);
-    if code == 127 || state["reason"] == "StartError" {
+    let code = state.exit_code;
+    if code == 127 || text(&state.reason) == "StartError" {
         let paths: Vec<&str> = fills.iter().map(|fill| fill.path.as_str()).collect();
         eprintln!(
             "warning: {}: the image lacks sh, ls or cp, so only a node with Corten's own runtime copies {} to its volume",
@@ -113,7 +114,7 @@ pub(in crate::commands) async fn fill(
             paths.join(", ")
         );
     } else if code != 0 {
-        bail!("cannot fill the volumes of {}: {}", workload.name, text(&state["message"]).trim());
+        bail!("cannot fill the volumes of {}: {}", workload.name, text(&state.message).trim());
     }
     Ok(())
 }
@@ -122,21 +123,21 @@ pub(in crate::commands) async fn fill(
 async fn count_unplaced(cluster: &Cluster, claims: &BTreeSet<&str>) -> anyhow::Result<usize> {
     let mut count = 0;
     for claim in claims {
-        let claim = cluster.get(Kind::Claim, claim).await?.unwrap_or_default();
-        count += usize::from(
-            annotation(&claim, SELECTED_NODE_ANNOTATION).is_empty() && text(&claim["spec"]["volumeName"]).is_empty(),
-        );
+        let has_node = |claim: Object| {
+            !claim.annotation(SELECTED_NODE_ANNOTATION).is_empty() || !text(&claim.claim_spec().volume_name).is_empty()
+        };
+        count += usize::from(!cluster.get(Kind::Claim, claim).await?.is_some_and(has_node));
     }
     Ok(count)
 }
 
-pub(super) async fn remove(cluster: &Cluster, pod: &Value) -> anyhow::Result<()> {
+pub(super) async fn remove(cluster: &Cluster, pod: &Object) -> anyhow::Result<()> {
     cluster.delete(pod).await?;
-    cluster.wait_until_gone(Kind::Pod, |other| name(other) == name(pod)).await
+    cluster.wait_until_gone(Kind::Pod, |other| other.name() == pod.name()).await
 }
 
 /// Returns the termination state of the pod's container.
-pub(super) async fn wait(cluster: &Cluster, pod: &str) -> anyhow::Result<Value> {
+pub(super) async fn wait(cluster: &Cluster, pod: &str) -> anyhow::Result<ContainerStateTerminated> {
     let mut watcher = Watcher::start(cluster, &[Kind::Pod]).await?;
     let start = tokio::time::Instant::now();
     let has_exited = |watcher: &Watcher| {

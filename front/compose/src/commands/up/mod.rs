@@ -20,12 +20,12 @@ pub(super) mod rollout;
 mod ship;
 
 use clap::Args;
-use serde_json::Value;
 
 use super::{Invocation, Signals, live, logs, release, stop, wait_timeout};
-use crate::cluster::{Cluster, Kind, Watcher};
-use crate::json::{label, name, text};
-use crate::translate::{Manifests, Workload, names};
+use crate::cluster::{Cluster, Watcher};
+use crate::names;
+use crate::object::{Kind, Object, text};
+use crate::translate::{Manifests, Workload};
 use plan::{Plan, Request};
 use rollout::Until;
 
@@ -110,17 +110,16 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
 
 /// Prints the URL of each Ingress, with a hint if it has no certificate.
 async fn print_urls(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    for ingress in manifests.objects().filter(|object| Kind::of(object) == Kind::Ingress) {
-        let (host, secret) =
-            (text(&ingress["spec"]["rules"][0]["host"]), ingress["spec"]["tls"][0]["secretName"].as_str());
-        eprintln!("{}: {}://{host}", label(ingress, names::SERVICE), if secret.is_some() { "https" } else { "http" });
+    for ingress in manifests.objects().filter(|object| object.kind() == Kind::Ingress) {
+        let (host, secret) = (ingress.ingress_rules().next().map_or("", |rule| text(&rule.host)), ingress.tls_secret());
+        eprintln!("{}: {}://{host}", ingress.label(names::SERVICE), if secret.is_some() { "https" } else { "http" });
         if let Some(secret) = secret
             && cluster.get(Kind::Secret, secret).await?.is_none()
         {
             eprintln!(
                 "hint: it has no certificate yet; `corten deploy` waits for one, and \
                  `kubectl describe ingress {} -n {}` shows the progress",
-                name(ingress),
+                ingress.name(),
                 cluster.namespace
             );
         }
@@ -164,9 +163,9 @@ async fn foreground(
 async fn all_ended(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
     let mut watcher = Watcher::start(cluster, &[Kind::Job, Kind::Deployment, Kind::ReplicaSet, Kind::Pod]).await?;
     let have_ended = |watcher: &Watcher| {
-        let parts: Vec<&Value> = watcher.objects(Kind::Pod).chain(watcher.objects(Kind::ReplicaSet)).collect();
+        let parts: Vec<&Object> = watcher.objects(Kind::Pod).chain(watcher.objects(Kind::ReplicaSet)).collect();
         let has_ended = |workload: &Workload| {
-            watcher.get(Kind::of(&workload.object), &workload.id).is_none_or(|live| live::has_ended(live, &parts))
+            watcher.get(workload.object.kind(), &workload.id).is_none_or(|live| live::has_ended(live, &parts))
         };
         Ok(manifests.workloads.iter().all(has_ended).then_some(()))
     };

@@ -3,11 +3,12 @@
 use anyhow::bail;
 use corten_api::networks;
 use kube::api::ListParams;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::cluster::{Cluster, Kind};
-use crate::json::{label, name};
-use crate::translate::{Manifests, Network, Scope, names};
+use crate::cluster::Cluster;
+use crate::names;
+use crate::object::{Kind, Object};
+use crate::translate::{Manifests, Network, Scope};
 
 /// Labels the project's namespace for each shared network, and that of the project that owns an external one.
 pub(super) async fn join(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
@@ -17,11 +18,11 @@ pub(super) async fn join(cluster: &Cluster, manifests: &Manifests) -> anyhow::Re
     let Some(own) = own? else { return Ok(()) };
     // A user who is confined to a namespace sees no others.
     let listed = listed.ok();
-    let others: Vec<&Value> =
-        listed.iter().flat_map(|(all, _)| all).filter(|it| name(it) != cluster.namespace).collect();
+    let others: Vec<&Object> =
+        listed.iter().flat_map(|(all, _)| all).filter(|it| it.name() != cluster.namespace).collect();
     for network in manifests.networks.iter().filter(|network| network.id != names::APPS_NETWORK) {
         let key = networks::label(&network.id);
-        let is_member = |namespace: &Value| label(namespace, &key) == "true";
+        let is_member = |namespace: &Object| namespace.label(&key) == "true";
         let mut is_shared = others.iter().any(|other| is_member(other));
         // In another namespace, such as one for staging, the project must not join its own production.
         if !network.is_named && (!is_shared || cluster.scope.is_shared()) {
@@ -58,8 +59,8 @@ pub(super) async fn join(cluster: &Cluster, manifests: &Manifests) -> anyhow::Re
 
 /// Whether a network has the default name of one of a namespace's project. Only an administrator can give a namespace
 /// a project, so its users cannot claim other networks.
-async fn owns(cluster: &Cluster, namespace: &Value, network: &Network) -> anyhow::Result<bool> {
-    let project = label(namespace, names::PROJECT);
+async fn owns(cluster: &Cluster, namespace: &Object, network: &Network) -> anyhow::Result<bool> {
+    let project = namespace.label(names::PROJECT);
     let Some(key) = network.id.strip_prefix(&format!("{project}_")).filter(|_| !project.is_empty()) else {
         return Ok(false);
     };

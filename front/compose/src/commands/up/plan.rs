@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use corten_api::well_known::HOSTNAME_LABEL;
 use kube::api::ListParams;
-use serde_json::Value;
 
 use super::credentials::Credentials;
 use super::images::{self, Image, Resolver};
@@ -13,10 +12,11 @@ use super::pulled::{self, Pulled};
 use super::revision::{self, Restarts};
 use super::rollout::Rollout;
 use super::{binds, docker_volumes, preflight, probe, prune, ship};
-use crate::cluster::{Cluster, Kind, Watcher, concurrently, pods};
+use crate::cluster::{Cluster, Watcher, concurrently};
 use crate::commands::{Connection, bind_record, live, release, warn};
-use crate::json::{contains, is_terminating, items, label, name, number, text};
+use crate::json::contains;
 use crate::load::{Project, is_enabled};
+use crate::object::{Kind, Object, pods};
 use crate::translate::files::Content;
 use crate::translate::{DockerSocket, Manifests, Target, Workload, translate};
 
@@ -42,10 +42,10 @@ pub(in crate::commands) struct Plan {
     /// The service of a one-off container, which is not in the manifests.
     pub(in crate::commands) one_off: Option<Workload>,
     /// The Deployments and Jobs, and their pods and ReplicaSets.
-    pub(super) live: Vec<Value>,
-    pub(super) parts: Vec<Value>,
+    pub(super) live: Vec<Object>,
+    pub(super) parts: Vec<Object>,
     /// The orphans to remove.
-    pub(super) removed: Vec<Value>,
+    pub(super) removed: Vec<Object>,
     pub(super) restarts: Restarts,
     pub(super) images: BTreeMap<String, Image>,
     pub(super) credentials: Credentials,
@@ -115,7 +115,7 @@ impl Plan {
             let recorded = translate_selected(&target).ok();
             let gets_new_pods = |service: &str| {
                 let workload = recorded.as_ref()?.workloads.iter().find(|workload| workload.name == service)?;
-                let running = revision::hash(live::revision(live::workload_of(&live, service)));
+                let running = revision::hash(live::workload_of(&live, service).map_or("", live::revision));
                 Some(running != workload.revision || (request.force_recreate && is_named(&workload.name)))
             };
             Box::pin(resolver.read_settings(&mut images, &selected, gets_new_pods)).await;
@@ -137,7 +137,7 @@ impl Plan {
         }
         manifests.warnings.retain(|warning| !draft.warnings.contains(warning));
         warn(&manifests.warnings);
-        manifests.workloads.iter_mut().for_each(|workload| images[&workload.name].pin(workload));
+        manifests.workloads.iter_mut().try_for_each(|workload| images[&workload.name].pin(workload))?;
         let external = manifests.workloads.iter_mut().filter(|workload| !images[&workload.name].is_internal);
         let credentials = Credentials::collect(&cluster, &*connection.registries, external).await?;
         let one_off = manifests.workloads.pop_if(|_| request.is_one_off);
@@ -167,26 +167,24 @@ impl Plan {
     async fn find_restarts(&mut self, is_dry_run: bool) -> anyhow::Result<()> {
         let mut warnings = Vec::new();
         for workload in &self.manifests.workloads {
-            let Some(old) = self.live.iter().find(|old| name(old) == workload.id) else { continue };
+            let Some(old) = self.live.iter().find(|old| old.name() == workload.id) else { continue };
             let image = &self.images[&workload.name];
-            let before = &old["spec"]["template"];
-            let after = &workload.object["spec"]["template"];
+
             // Pods that name their image by tag run what their node had.
-            let is_newly_pinned = pods::image(after).contains('@') && !pods::image(before).contains('@');
+            let is_newly_pinned = pods::image(&workload.object).contains('@') && !pods::image(old).contains('@');
             let id = if image.is_unresolved && !is_dry_run {
                 self.credentials.store(&self.cluster).await?;
                 Some(probe::image_id(&self.cluster, workload).await?)
             } else {
                 image.local.as_ref().filter(|_| is_newly_pinned).map(|local| local.id.clone())
             };
-            let own = self.parts.iter().filter(|pod| pods::belongs_to(pod, &workload.id) && !is_terminating(pod));
-            let running: Vec<&str> =
-                own.map(|pod| text(&pods::status(pod)["imageID"])).filter(|id| !id.is_empty()).collect();
+            let own = self.parts.iter().filter(|pod| pods::belongs_to(pod, &workload.id) && !pod.is_terminating());
+            let running: Vec<&str> = own.map(pods::image_id).filter(|id| !id.is_empty()).collect();
             if id.is_some_and(|id| running.is_empty() || running.iter().any(|other| *other != id)) {
                 self.restarts.insert(workload.id.clone(), "its pods do not run the current image");
             }
-            if before["spec"]["imagePullSecrets"].is_null() && !after["spec"]["imagePullSecrets"].is_null() {
-                if (running.len() as u64) < workload.replicas || number(&old["spec"]["replicas"]) < workload.replicas {
+            if old.pod_spec().image_pull_secrets.is_none() && workload.object.pod_spec().image_pull_secrets.is_some() {
+                if (running.len() as u64) < workload.replicas || old.replicas().unwrap_or(0) < workload.replicas {
                     self.restarts.insert(workload.id.clone(), "its new pods need the registry's credentials");
                 } else if self.target.has_other_nodes || self.target.node.is_none() {
                     warnings.push(workload.id.clone());
@@ -194,7 +192,7 @@ impl Plan {
             }
         }
         revision::add_dependents(&self.manifests.workloads, &mut self.restarts);
-        revision::align(&mut self.manifests.workloads, &self.live, &self.parts, &mut self.restarts);
+        revision::align(&mut self.manifests.workloads, &self.live, &self.parts, &mut self.restarts)?;
         for workload in self.manifests.workloads.iter().filter(|workload| warnings.contains(&workload.id)) {
             if self.live.iter().any(|old| live::revision(old) == workload.revision) {
                 let service = &workload.name;
@@ -226,12 +224,13 @@ impl Plan {
     }
 
     /// Returns whether the workloads exist, and all that they need is among the `existing` objects of the project.
-    pub(in crate::commands) fn changes_only_workloads(&self, existing: &[Value]) -> bool {
-        let is_present = |wanted: &Value| {
-            let is_same = |live: &&Value| live["kind"] == wanted["kind"] && name(live) == name(wanted);
-            let found = existing.iter().find(is_same).filter(|live| !is_terminating(live));
+    pub(in crate::commands) fn changes_only_workloads(&self, existing: &[Object]) -> bool {
+        let is_present = |wanted: &Object| {
+            let is_same = |live: &&Object| live.kind() == wanted.kind() && live.name() == wanted.name();
+            let found = existing.iter().find(is_same).filter(|live| !live.is_terminating());
             found.is_some_and(|live| {
-                live::is_workload(live) || (contains(live, wanted) && !preflight::needs_recreation(live, wanted))
+                live.is_workload()
+                    || (contains(live.json(), wanted.json()) && !preflight::needs_recreation(live, wanted))
             })
         };
         self.removed.is_empty()
@@ -239,7 +238,7 @@ impl Plan {
             && self.pulled.is_none()
             && self.credentials.added().next().is_none()
             && self.manifests.external.is_empty()
-            && self.manifests.objects().filter(|object| Kind::of(object) != Kind::Namespace).all(is_present)
+            && self.manifests.objects().filter(|object| object.kind() != Kind::Namespace).all(is_present)
     }
 
     /// Takes the place of [`Self::admit`] if the plan [changes only workloads](Self::changes_only_workloads).
@@ -290,11 +289,11 @@ impl Plan {
 
     /// Returns whether a service names its image by a tag, of which the command knows nothing.
     pub(super) fn is_unchecked(&self, workload: &Workload) -> bool {
-        self.images[&workload.name].is_unchecked() && !pods::image(&workload.object["spec"]["template"]).contains('@')
+        self.images[&workload.name].is_unchecked() && !pods::image(&workload.object).contains('@')
     }
 }
 
-async fn nodes(cluster: &Cluster, connection: &Connection) -> anyhow::Result<Vec<Value>> {
+async fn nodes(cluster: &Cluster, connection: &Connection) -> anyhow::Result<Vec<Object>> {
     match cluster.search(Kind::Node, None, &ListParams::default()).await {
         // A user who is confined to a namespace may not list nodes.
         Err(_) if connection.node.is_none() => Ok(Vec::new()),
@@ -306,13 +305,13 @@ fn target(
     cluster: &Cluster,
     connection: &Connection,
     request: &Request<'_>,
-    nodes: &[Value],
-    live: &[Value],
+    nodes: &[Object],
+    live: &[Object],
 ) -> Target {
-    let node = nodes.iter().find(|node| Some(name(node)) == connection.node.as_deref());
+    let node = nodes.iter().find(|node| Some(node.name()) == connection.node.as_deref());
     let mut target = Target {
         namespace: Some(cluster.namespace.clone()),
-        node: node.map(|node| label(node, HOSTNAME_LABEL).to_owned()),
+        node: node.map(|node| node.label(HOSTNAME_LABEL).to_owned()),
         address: node.and_then(internal_address),
         scale: request.scale.iter().cloned().collect(),
         has_other_nodes: nodes.len() > 1,
@@ -334,26 +333,26 @@ fn docker_socket(project: &Project, connection: &Connection) -> DockerSocket {
     }
 }
 
-fn internal_address(node: &Value) -> Option<String> {
-    let address = items(&node["status"]["addresses"]).iter().find(|address| address["type"] == "InternalIP")?;
-    Some(address["address"].as_str()?.to_owned())
+fn internal_address(node: &Object) -> Option<String> {
+    let mut addresses = node.typed::<corten_api::api::core::v1::Node>()?.status.as_ref()?.addresses.iter().flatten();
+    Some(addresses.find(|address| address.type_ == "InternalIP")?.address.clone())
 }
 
 /// Returns the workloads of services that are no longer defined: those to remove, and those that stay.
 fn orphans<'a>(
     project: &Project,
     cluster: &Cluster,
-    live: &'a [Value],
+    live: &'a [Object],
     remove: bool,
-) -> (Vec<&'a Value>, Vec<&'a Value>) {
+) -> (Vec<&'a Object>, Vec<&'a Object>) {
     let is_defined =
-        |workload: &&Value| project.defined.keys().any(|service| cluster.scope.name(service) == name(workload));
-    let orphans: Vec<&Value> = live.iter().filter(|workload| !is_defined(workload)).collect();
+        |workload: &&Object| project.defined.keys().any(|service| cluster.scope.name(service) == workload.name());
+    let orphans: Vec<&Object> = live.iter().filter(|workload| !is_defined(workload)).collect();
     if remove || is_enabled(&project.variables, "COMPOSE_REMOVE_ORPHANS") {
         return (orphans, Vec::new());
     }
     if !orphans.is_empty() && !is_enabled(&project.variables, "COMPOSE_IGNORE_ORPHANS") {
-        let list: Vec<&str> = orphans.iter().map(|workload| name(workload)).collect();
+        let list: Vec<&str> = orphans.iter().map(|workload| workload.name()).collect();
         eprintln!("warning: found orphan services ({}): remove them with --remove-orphans", list.join(", "));
     }
     (Vec::new(), orphans)

@@ -6,22 +6,24 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use corten_api::well_known::{HOSTNAME_LABEL, SELECTED_NODE_ANNOTATION};
+use corten_api::api::core::v1::{ContainerPort, Service, ServicePort};
+use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use kube::api::ListParams;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::cluster::{Cluster, Kind, Watcher, concurrently, pods, refusals};
+use crate::cluster::{Cluster, Watcher, concurrently, refusals};
 use crate::commands::live::revision;
-use crate::json::{annotation, condition, items, label, name, number, text};
 use crate::load::Project;
-use crate::translate::{Manifests, Workload, names, published_address};
+use crate::names;
+use crate::object::{Kind, Object, pods, text};
+use crate::translate::{Manifests, Workload};
 
 /// Condition of a LoadBalancer Service whose port is taken.
 pub(super) const PENDING: &str = "corten.dev/LoadBalancerPending";
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks that bind mounts and devices have a source, and that no orphan uses a volume of a service.
-pub(super) fn check_mounts(project: &Project, manifests: &Manifests, orphans: &[&Value]) -> anyhow::Result<()> {
+pub(super) fn check_mounts(project: &Project, manifests: &Manifests, orphans: &[&Object]) -> anyhow::Result<()> {
     for mount in project.services().flat_map(|(_, service)| service.items("volumes")) {
         let source =
             mount.text("source").filter(|_| mount.text("type") == Some("bind") && !mount.flag("bind.create_host_path"));
@@ -38,7 +40,7 @@ pub(super) fn check_mounts(project: &Project, manifests: &Manifests, orphans: &[
             }
         }
     }
-    for orphan in orphans.iter().filter(|orphan| number(&orphan["spec"]["replicas"]) > 0) {
+    for orphan in orphans.iter().filter(|orphan| orphan.replicas() > Some(0)) {
         let held = writable_volumes(orphan);
         let shares =
             |workload: &&Workload| writable_volumes(&workload.object).iter().any(|volume| held.contains(volume));
@@ -46,7 +48,7 @@ pub(super) fn check_mounts(project: &Project, manifests: &Manifests, orphans: &[
             bail!(
                 "{} would share a volume with the orphan service {}: use --remove-orphans",
                 workload.name,
-                name(orphan)
+                orphan.name()
             );
         }
     }
@@ -61,16 +63,16 @@ pub(super) async fn check_volume_nodes(
 ) -> anyhow::Result<()> {
     let (mut claims, _) = cluster.search(Kind::Claim, Some(&cluster.namespace), &ListParams::default()).await?;
     claims.retain(|claim| {
-        matches!(text(&claim["spec"]["storageClassName"]), "local-path" | corten_api::local_volume::CLASS)
-            && !annotation(claim, SELECTED_NODE_ANNOTATION).is_empty()
+        matches!(text(&claim.claim_spec().storage_class_name), "local-path" | corten_api::local_volume::CLASS)
+            && !claim.annotation(SELECTED_NODE_ANNOTATION).is_empty()
     });
     for workload in &manifests.workloads {
-        let template = &workload.object["spec"]["template"];
-        let mounted = claims.iter().filter(|claim| pods::claims(template).any(|mounted| mounted == name(claim)));
+        let template = &workload.object;
+        let mounted = claims.iter().filter(|claim| pods::claims(template).any(|mounted| mounted == claim.name()));
         let mut needs: Vec<(&str, String)> = mounted
-            .map(|claim| (annotation(claim, SELECTED_NODE_ANNOTATION), format!("the volume {}", name(claim))))
+            .map(|claim| (claim.annotation(SELECTED_NODE_ANNOTATION), format!("the volume {}", claim.name())))
             .collect();
-        let pinned = this_node.filter(|_| template["spec"]["nodeSelector"][HOSTNAME_LABEL].is_string());
+        let pinned = this_node.filter(|_| !super::binds::node(template).is_empty());
         needs.extend(pinned.map(|node| (node, "its bind mounts or ports on localhost".to_owned())));
         if let Some([(one, first), (other, second)]) = needs.windows(2).find(|pair| pair[0].0 != pair[1].0) {
             bail!(
@@ -83,43 +85,35 @@ pub(super) async fn check_volume_nodes(
 }
 
 /// Returns the claims and host paths that a workload can write to.
-fn writable_volumes(workload: &Value) -> Vec<&str> {
-    let spec = &workload["spec"]["template"]["spec"];
-    let mounts = items(&spec["containers"][0]["volumeMounts"]);
-    let is_writable =
-        |volume: &&Value| mounts.iter().any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true);
-    let volumes = items(&spec["volumes"]).iter().filter(is_writable);
-    volumes
-        .filter_map(|volume| {
-            volume["persistentVolumeClaim"]["claimName"].as_str().or(volume["hostPath"]["path"].as_str())
-        })
-        .collect()
-}
-
-fn is_load_balancer(object: &&Value) -> bool {
-    object["spec"]["type"] == "LoadBalancer"
+fn writable_volumes(workload: &Object) -> Vec<&str> {
+    let writable = pods::mounts(workload).filter(|(mount, _)| mount.read_only != Some(true));
+    let sources = writable.filter_map(|(_, volume)| match &volume.persistent_volume_claim {
+        Some(claim) => Some(&*claim.claim_name),
+        None => Some(&*volume.host_path.as_ref()?.path),
+    });
+    sources.collect()
 }
 
 /// Checks that the ports to publish are free of other Services, one-off containers and programs of this machine.
 pub(in crate::commands) async fn check_ports(
     cluster: &Cluster,
     manifests: &Manifests,
-    removed: &[&Value],
+    removed: &[&Object],
     is_node: bool,
 ) -> anyhow::Result<()> {
     let workloads = manifests.workloads.iter().map(|workload| workload.id.as_str());
-    let replaced: Vec<&str> = workloads.chain(removed.iter().map(|orphan| name(orphan))).collect();
+    let replaced: Vec<&str> = workloads.chain(removed.iter().map(|orphan| orphan.name())).collect();
     check_services(cluster, manifests.objects(), &replaced, is_node).await
 }
 
 /// Like [`check_ports`], for the Services among `objects`. The ports of the `replaced` workloads count as free.
 pub(in crate::commands) async fn check_services(
     cluster: &Cluster,
-    objects: impl Iterator<Item = &Value>,
+    objects: impl Iterator<Item = &Object>,
     replaced: &[&str],
     is_node: bool,
 ) -> anyhow::Result<()> {
-    let wanted: Vec<&Value> = objects.filter(is_load_balancer).collect();
+    let wanted: Vec<&Object> = objects.filter(|it| it.is_load_balancer()).collect();
     if wanted.is_empty() {
         return Ok(());
     }
@@ -128,40 +122,38 @@ pub(in crate::commands) async fn check_services(
         // The user may be confined to the namespace. The controller then reports conflicts.
         Err(_) => cluster.list(&[Kind::Service]).await?,
     };
-    let is_replaced = |service: &Value| {
-        service["metadata"]["namespace"] == cluster.namespace && replaced.contains(&label(service, names::SERVICE))
+    let is_replaced = |service: &Object| {
+        service.namespace() == cluster.namespace && replaced.contains(&service.label(names::SERVICE))
     };
     let project_pods = cluster.list(&[Kind::Pod]).await?;
     // An address from the pool belongs to one Service.
-    let holds_node_ports = |service: &&Value| {
-        condition(service, "corten.dev/LoadBalancerPoolAddress").is_none() && condition(service, PENDING).is_none()
+    let holds_node_ports = |service: &&Object| {
+        service.condition("corten.dev/LoadBalancerPoolAddress").is_none() && service.condition(PENDING).is_none()
     };
-    for (service, port) in
-        wanted.iter().flat_map(|service| items(&service["spec"]["ports"]).iter().map(move |port| (service, port)))
-    {
-        let is_same = |other: &Value| other["port"] == port["port"] && other["protocol"] == port["protocol"];
+    for (service, port) in wanted.iter().flat_map(|service| service.service_ports().map(move |port| (service, port))) {
+        let is_same = |other: &ServicePort| other.port == port.port && other.protocol == port.protocol;
         let is_same_on_host =
-            |other: &Value| other["hostPort"] == port["port"] && other["protocol"] == port["protocol"];
-        let mut holders = live.iter().filter(is_load_balancer).filter(holds_node_ports);
-        let holder = match holders.find(|other| items(&other["spec"]["ports"]).iter().any(is_same)) {
+            |other: &ContainerPort| other.host_port == Some(port.port) && other.protocol == port.protocol;
+        let mut holders = live.iter().filter(|it| it.is_load_balancer()).filter(holds_node_ports);
+        let holder = match holders.find(|other| other.service_ports().any(is_same)) {
             Some(other) if is_replaced(other) => continue,
-            Some(other) => format!("Service {}/{}", text(&other["metadata"]["namespace"]), name(other)),
+            Some(other) => format!("Service {}/{}", other.namespace(), other.name()),
             None if let Some(pod) = project_pods.iter().find(|pod| pods::host_ports(pod).any(is_same_on_host)) => {
-                format!("the one-off container {}", name(pod))
+                format!("the one-off container {}", pod.name())
             }
-            None if is_node && has_listener(&service["spec"], port) => "a program on this machine".to_owned(),
+            None if is_node && has_listener(service, port) => "a program on this machine".to_owned(),
             None => continue,
         };
-        let (owner, protocol) = (label(service, names::SERVICE), text(&port["protocol"]).to_ascii_lowercase());
-        bail!("cannot publish port {}/{protocol} of {owner}: port is already allocated to {holder}", port["port"]);
+        let (owner, protocol) = (service.label(names::SERVICE), text(&port.protocol).to_ascii_lowercase());
+        bail!("cannot publish port {}/{protocol} of {owner}: port is already allocated to {holder}", port.port);
     }
     Ok(())
 }
 
-fn has_listener(spec: &Value, port: &Value) -> bool {
-    let address = published_address(spec).and_then(|text| text.parse().ok()).unwrap_or(Ipv4Addr::UNSPECIFIED);
-    let address = (address, u16::try_from(number(&port["port"])).unwrap_or(0));
-    let error = match text(&port["protocol"]) {
+fn has_listener(service: &Object, port: &ServicePort) -> bool {
+    let address = service.published_address().and_then(|text| text.parse().ok()).unwrap_or(Ipv4Addr::UNSPECIFIED);
+    let address = (address, u16::try_from(port.port).unwrap_or(0));
+    let error = match text(&port.protocol) {
         "TCP" => TcpListener::bind(address).err(),
         "UDP" => UdpSocket::bind(address).err(),
         _ => None,
@@ -174,10 +166,10 @@ fn has_listener(spec: &Value, port: &Value) -> bool {
 pub(in crate::commands) async fn admit(
     cluster: &Cluster,
     manifests: &Manifests,
-    removed: &[&Value],
+    removed: &[&Object],
 ) -> anyhow::Result<()> {
     let namespace = cluster.active_namespace().await?;
-    let owner = namespace.as_ref().map_or("", |namespace| label(namespace, names::PROJECT));
+    let owner = namespace.as_ref().map_or("", |namespace| namespace.label(names::PROJECT));
     ensure!(
         cluster.scope.is_shared() || owner.is_empty() || owner == cluster.project,
         "the namespace {} belongs to project {owner}: choose another name with -p",
@@ -196,7 +188,7 @@ pub(in crate::commands) async fn admit(
     let result = Box::pin(result).await;
     if result.is_err() && (namespace.is_none() || cluster.has_created_namespace()) {
         cluster.delete(&manifests.namespace).await?;
-        cluster.wait_until_gone(Kind::Namespace, |object| name(object) == cluster.namespace).await?;
+        cluster.wait_until_gone(Kind::Namespace, |object| object.name() == cluster.namespace).await?;
     }
     result
 }
@@ -217,7 +209,7 @@ async fn check_external(cluster: &Cluster, manifests: &Manifests) -> anyhow::Res
 }
 
 async fn validate(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    let objects = manifests.objects().filter(|object| Kind::of(object) != Kind::Namespace);
+    let objects = manifests.objects().filter(|object| object.kind() != Kind::Namespace);
     let (objects, pods) = tokio::join!(
         concurrently(objects.map(|object| validate_object(cluster, object))),
         concurrently(manifests.workloads.iter().map(|workload| validate_pod(cluster, workload))),
@@ -225,39 +217,38 @@ async fn validate(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()
     objects.and(pods).map(drop)
 }
 
-pub(super) async fn validate_object(cluster: &Cluster, object: &Value) -> anyhow::Result<()> {
-    let (kind, mut object) = (Kind::of(object), object.clone());
-    if let Some(live) = cluster.get(kind, name(&object)).await? {
-        let is_ours = label(&live, names::PROJECT) == cluster.project;
+pub(super) async fn validate_object(cluster: &Cluster, object: &Object) -> anyhow::Result<()> {
+    let (kind, mut object) = (object.kind(), object.clone());
+    if let Some(live) = cluster.get(kind, object.name()).await? {
+        let is_ours = live.label(names::PROJECT) == cluster.project;
         ensure!(
             is_ours,
             "{} {} exists in namespace {}, and is not part of the project",
             kind.name(),
-            name(&live),
+            live.name(),
             cluster.namespace
         );
         if kind == Kind::Job || needs_recreation(&live, &object) {
             // It will be replaced, so validate it as a new object.
-            object["metadata"]["name"] = json!(format!("check-{}", names::hash(name(&live).as_bytes())));
+            object = object.renamed(&format!("check-{}", names::hash(live.name().as_bytes())))?;
         }
     }
     cluster.dry_run(&object).await.map(drop)
 }
 
 pub(super) async fn validate_pod(cluster: &Cluster, workload: &Workload) -> anyhow::Result<()> {
-    let template = &workload.object["spec"]["template"];
-    let mut pod =
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": template["metadata"], "spec": template["spec"]});
-    pod["metadata"]["name"] = json!(format!("check-{}", workload.revision));
+    let mut pod = workload.object.template_json().clone();
+    (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
+    let pod = Object::new(pod)?.renamed(&format!("check-{}", workload.revision))?;
     let Err(error) = cluster.dry_run(&pod).await else { return Ok(()) };
     let reason = error.root_cause().to_string();
     let refusal = format!("the cluster refuses the pods of {}: {reason}", workload.name);
     ensure!(!refusals::is_by_policy(&reason), refusal);
     // Other refusals may not apply to the controller, or not once the old pod has stopped.
     if refusals::is_for_resources(&reason) && workload.replicas > 0 {
-        let running = cluster.get(Kind::of(&workload.object), &workload.id).await?.unwrap_or_default();
+        let running = cluster.get(workload.object.kind(), &workload.id).await?;
         ensure!(
-            revision(&running) == workload.revision,
+            running.is_some_and(|running| revision(&running) == workload.revision),
             "{refusal}\nhint: set `cpus` and `mem_limit` in a Compose file, or give the namespace a LimitRange with defaults"
         );
     }
@@ -265,45 +256,40 @@ pub(super) async fn validate_pod(cluster: &Cluster, workload: &Workload) -> anyh
 }
 
 /// Returns whether a Service changes between headless and not, which an update cannot do.
-pub(super) fn needs_recreation(live: &Value, wanted: &Value) -> bool {
-    (live["spec"]["clusterIP"] == "None") != (wanted["spec"]["clusterIP"] == "None")
+pub(super) fn needs_recreation(live: &Object, wanted: &Object) -> bool {
+    live.is_headless() != wanted.is_headless()
 }
 
 /// Creates the LoadBalancer Services that are new, and deletes them again if one gets no address.
 async fn acquire_ports(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    if !manifests.objects().any(|object| is_load_balancer(&object)) {
+    if !manifests.objects().any(Object::is_load_balancer) {
         return Ok(());
     }
     let mut watcher = Watcher::start(cluster, &[Kind::Service]).await?;
-    let held: Vec<&Value> = watcher
+    let held: Vec<&ServicePort> = watcher
         .objects(Kind::Service)
-        .filter(is_load_balancer)
-        .flat_map(|service| items(&service["spec"]["ports"]))
+        .filter(|it| it.is_load_balancer())
+        .flat_map(|service| service.service_ports())
         .collect();
     // A port that moves within the project is acquired during the rollout.
-    let moves = |service: &Value| {
-        items(&service["spec"]["ports"]).iter().any(|port| held.iter().any(|other| other["name"] == port["name"]))
-    };
-    let is_new = |service: &&Value| watcher.get(Kind::Service, name(service)).is_none() && !moves(service);
-    let new: Vec<&Value> = manifests.objects().filter(is_load_balancer).filter(is_new).collect();
+    let moves = |service: &Object| service.service_ports().any(|port| held.iter().any(|other| other.name == port.name));
+    let is_new = |service: &&Object| watcher.get(Kind::Service, service.name()).is_none() && !moves(service);
+    let new: Vec<&Object> = manifests.objects().filter(|it| it.is_load_balancer()).filter(is_new).collect();
     let acquire = async {
         for service in &new {
             cluster.apply(service).await?;
         }
         for service in &new {
             let has_address = |watcher: &Watcher| {
-                let live = watcher.get(Kind::Service, name(service)).unwrap_or(&Value::Null);
+                let Some(live) = watcher.get(Kind::Service, service.name()) else { return Ok(None) };
                 // Without a Ready node, as just after the cluster's start, the port is not known to be taken.
                 if let Some(pending) =
-                    condition(live, PENDING).filter(|pending| pending["reason"] != "UnAvailableLoadBalancer")
+                    live.condition(PENDING).filter(|pending| pending.reason != "UnAvailableLoadBalancer")
                 {
-                    bail!(
-                        "cannot publish the ports of {}: {}",
-                        label(service, names::SERVICE),
-                        text(&pending["message"])
-                    );
+                    bail!("cannot publish the ports of {}: {}", service.label(names::SERVICE), pending.message);
                 }
-                Ok(items(&live["status"]["loadBalancer"]["ingress"]).first().map(drop))
+                let status = live.typed::<Service>().and_then(|live| live.status.as_ref()?.load_balancer.as_ref());
+                Ok(status.and_then(|status| status.ingress.as_ref()?.first()).map(drop))
             };
             watcher.until(has_address).await?;
         }
@@ -336,9 +322,8 @@ mod tests {
             )
         };
         let orphan = convert(&file("old", "data:/data")).unwrap().workloads.remove(0).object;
-        let mut stopped = orphan.clone();
-        stopped["spec"]["replicas"] = json!(0);
-        let check = |mount: &str, orphan: &Value| {
+        let stopped = orphan.edited(|json| json["spec"]["replicas"] = json!(0)).unwrap();
+        let check = |mount: &str, orphan: &Object| {
             let file = file("new", mount);
             let project = project(&[("compose.yaml", &file)], &Options::default(), &[]).unwrap();
             check_mounts(&project, &convert(&file).unwrap(), &[orphan]).map_err(|error| error.to_string())

@@ -4,9 +4,11 @@ use corten_api::well_known::HOSTNAME_LABEL;
 use serde_json::{Value, json};
 
 use super::fill;
-use crate::cluster::{Cluster, Kind, pods};
-use crate::json::{clean, text};
-use crate::translate::{Target, Workload, names};
+use crate::cluster::Cluster;
+use crate::json::clean;
+use crate::names;
+use crate::object::{Kind, Object, pods};
+use crate::translate::{Target, Workload};
 
 /// A program that no image has, so that nothing of the service runs.
 const NO_PROGRAM: &str = "/.corten-check-image";
@@ -15,7 +17,7 @@ const NO_PROGRAM: &str = "/.corten-check-image";
 pub(in crate::commands) async fn image_id(cluster: &Cluster, workload: &Workload) -> anyhow::Result<String> {
     let ended = run(cluster, workload, |_| {}).await;
     let ended = ended.map_err(|error| error.context(format!("a node cannot get the image of {}", workload.name)))?;
-    Ok(text(&pods::status(&ended)["imageID"]).to_owned())
+    Ok(ended.as_ref().map_or("", pods::image_id).to_owned())
 }
 
 /// Has this node mount a claim, which creates its volume here.
@@ -37,8 +39,12 @@ pub(super) async fn mount_here(
 }
 
 /// Runs a pod with the service's image but no program, and returns it as it ended.
-async fn run(cluster: &Cluster, workload: &Workload, change: impl FnOnce(&mut Value)) -> anyhow::Result<Value> {
-    let spec = &workload.object["spec"]["template"]["spec"];
+async fn run(
+    cluster: &Cluster,
+    workload: &Workload,
+    change: impl FnOnce(&mut Value),
+) -> anyhow::Result<Option<Object>> {
+    let spec = &workload.object.template_json()["spec"];
     let container = &spec["containers"][0];
     let mut context = spec["securityContext"].clone();
     // They may need the service's pod options.
@@ -61,12 +67,12 @@ async fn run(cluster: &Cluster, workload: &Workload, change: impl FnOnce(&mut Va
     });
     change(&mut spec);
     let name = names::dns_label(&format!("{}-check-image", workload.id));
-    let pod = clean(cluster.object(Kind::Pod, &name, json!({"spec": spec})));
+    let pod = cluster.object(Kind::Pod, &name, clean(json!({"spec": spec})))?;
     // An interrupted command may have left one.
     fill::remove(cluster, &pod).await?;
     cluster.apply(&pod).await?;
     let outcome = fill::wait(cluster, &name).await;
-    let ended = cluster.get(Kind::Pod, &name).await?.unwrap_or_default();
+    let ended = cluster.get(Kind::Pod, &name).await?;
     fill::remove(cluster, &pod).await?;
     outcome.map(|_| ended)
 }

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use corten_api::api::core::v1::PodCondition;
+use corten_api::api::discovery::v1::{Endpoint, EndpointSlice};
 use corten_base::Timestamp;
-use serde_json::Value;
+use serde_json::json;
 
-use crate::cluster::{pods, refusals};
-use crate::json::{annotation, condition, is_terminating, items, label, name, number, text};
-use crate::translate::{Workload, names};
+use crate::cluster::refusals;
+use crate::names;
+use crate::object::{Kind, Object, count, pods, text};
+use crate::translate::Workload;
 
 /// How long a pod may be unschedulable.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,6 +32,8 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Restarts that a service with a restart policy gets before it counts as failed.
 const MAX_RESTARTS: u64 = 3;
+/// The condition in which a node says why it cannot set up a pod's network or volumes.
+const SANDBOX_CONDITION: &str = "PodReadyToStartContainers";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
@@ -60,10 +65,10 @@ impl Failure {
 /// The observed state of a service.
 pub(super) struct View<'a> {
     /// Its Deployment or Job.
-    pub(super) object: &'a Value,
+    pub(super) object: &'a Object,
     /// Its pods, each with the time for which it has been seen in its present state.
-    pub(super) pods: Vec<(&'a Value, Duration)>,
-    pub(super) slices: Vec<&'a Value>,
+    pub(super) pods: Vec<(&'a Object, Duration)>,
+    pub(super) slices: Vec<&'a Object>,
     /// An earlier version was serving.
     pub(super) is_update: bool,
     /// The project's pods may be about to make room in a quota.
@@ -72,18 +77,16 @@ pub(super) struct View<'a> {
 }
 
 pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
-    let is_current = |pod: &Value| annotation(pod, names::REVISION) == workload.revision && !is_terminating(pod);
-    let current: Vec<(&Value, Duration)> = view.pods.iter().copied().filter(|(pod, _)| is_current(pod)).collect();
-    let present: Vec<(&Value, Duration)> =
+    let is_current = |pod: &Object| pod.annotation(names::REVISION) == workload.revision && !pod.is_terminating();
+    let current: Vec<(&Object, Duration)> = view.pods.iter().copied().filter(|(pod, _)| is_current(pod)).collect();
+    let present: Vec<(&Object, Duration)> =
         view.pods.iter().copied().filter(|(pod, _)| !is_overdue(pod, view.now)).collect();
-    let status = &view.object["status"];
+    let status = view.object.deployment_status();
     let is_done = if workload.is_job() {
-        condition(view.object, "Complete").is_some()
+        view.object.condition("Complete").is_some()
     } else {
-        let is_old = |pod: &Value| !is_current(pod) && (is_terminating(pod) || pod["status"]["phase"] != "Failed");
-        ["replicas", "updatedReplicas", "availableReplicas"]
-            .iter()
-            .all(|field| number(&status[field]) == workload.replicas)
+        let is_old = |pod: &Object| !is_current(pod) && (pod.is_terminating() || !pods::has_failed(pod));
+        [status.replicas, status.updated_replicas, status.available_replicas].map(count) == [workload.replicas; 3]
             && !present.iter().any(|(pod, _)| is_old(pod))
             && current
                 .iter()
@@ -93,7 +96,7 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
     };
     // Compose does not require a service to listen on its ports, or one that is never restarted to end.
     let is_silent =
-        |(pod, age): &(&Value, Duration)| is_current(pod) && pods::is_running(pod) && *age > FIRST_LISTEN_TIMEOUT;
+        |(pod, age): &(&Object, Duration)| is_current(pod) && pods::is_running(pod) && *age > FIRST_LISTEN_TIMEOUT;
     let may_be_silent = !view.is_update && !workload.must_complete && workload.health_timeout.is_none();
     if may_be_silent && present.len() as u64 == workload.replicas && present.iter().all(is_silent) {
         return Progress::Done;
@@ -102,35 +105,30 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
         return Progress::Done;
     }
     // An evicted pod stays, but has a replacement.
-    let has_live_pod = current.iter().any(|(pod, _)| pod["status"]["phase"] != "Failed");
-    let mut relevant =
-        current.iter().filter(|(pod, _)| workload.is_job() || !has_live_pod || pod["status"]["phase"] != "Failed");
+    let has_live_pod = current.iter().any(|(pod, _)| !pods::has_failed(pod));
+    let mut relevant = current.iter().filter(|(pod, _)| workload.is_job() || !has_live_pod || !pods::has_failed(pod));
     if let Some(failure) = relevant.find_map(|(pod, age)| failure(workload, view.object, pod, *age)) {
         return Progress::Failed(failure);
     }
     if let Some(failed) =
-        condition(view.object, "ReplicaFailure").or(condition(view.object, "Failed").filter(|_| current.is_empty()))
+        view.object.condition("ReplicaFailure").or(view.object.condition("Failed").filter(|_| current.is_empty()))
     {
-        return refused(workload, view, text(&failed["message"]).to_owned());
+        return refused(workload, view, failed.message.to_owned());
     }
-    let created = text(&view.object["metadata"]["creationTimestamp"]).parse::<Timestamp>();
+    let created = view.object.created();
     if workload.is_job() && view.pods.is_empty() && created.is_ok_and(|created| created + POD_TIMEOUT < view.now) {
-        let reason = format!(
-            "has no pod: see `kubectl describe job {} -n {}`",
-            workload.id,
-            text(&view.object["metadata"]["namespace"])
-        );
+        let reason = format!("has no pod: see `kubectl describe job {} -n {}`", workload.id, view.object.namespace());
         return Progress::Failed(Failure::new(reason));
     }
     if current.is_empty()
-        && view.object["spec"]["strategy"]["type"] == "Recreate"
+        && view.object.recreates()
         && let Some(reason) = view.pods.iter().find_map(|(pod, age)| stop_failure(pod, *age))
     {
         return Progress::Failed(Failure::new(reason));
     }
     let pending = current.iter().find(|(pod, _)| !pods::is_ready(pod));
     let reason = pending.map_or_else(|| "the pods are being replaced".to_owned(), |(pod, _)| waiting_reason(pod));
-    let has_started = |pod: &Value| {
+    let has_started = |pod: &Object| {
         (pods::is_running(pod) && is_published(workload, pod, &view.slices)) || pods::termination(pod).is_some()
     };
     if current.iter().any(|(pod, _)| has_started(pod)) { Progress::Started(reason) } else { Progress::Starting(reason) }
@@ -150,49 +148,52 @@ fn refused(workload: &Workload, view: &View<'_>, mut reason: String) -> Progress
 }
 
 /// Returns whether a pod is starting or stopping, and is not stuck.
-pub(super) fn is_in_transition(pod: &Value, age: Duration) -> bool {
-    if is_terminating(pod) {
+pub(super) fn is_in_transition(pod: &Object, age: Duration) -> bool {
+    if pod.is_terminating() {
         return !pods::is_stuck(pod, age, OVERDUE_AFTER);
     }
     age < LISTEN_TIMEOUT && !pods::is_ready(pod) && pods::termination(pod).is_none()
 }
 
 /// Returns whether a pod should have stopped by now. Its deletion time is the end of its grace period.
-fn is_overdue(pod: &Value, now: Timestamp) -> bool {
-    text(&pod["metadata"]["deletionTimestamp"]).parse().is_ok_and(|end: Timestamp| end + OVERDUE_AFTER < now)
+fn is_overdue(pod: &Object, now: Timestamp) -> bool {
+    pod.metadata().deletion_timestamp.as_ref().is_some_and(|end| end.0 + OVERDUE_AFTER < now)
 }
 
 /// Reports a pod that does not stop. A wrong clock must not fail an update, so this uses only the observed time.
-fn stop_failure(pod: &Value, age: Duration) -> Option<String> {
+fn stop_failure(pod: &Object, age: Duration) -> Option<String> {
     pods::is_stuck(pod, age, STOP_TIMEOUT).then(|| format!("must stop first, but {}", pods::describe_stuck(pod)))
 }
 
 /// Returns whether all Services of a workload send traffic to a pod.
-fn is_published(workload: &Workload, pod: &Value, slices: &[&Value]) -> bool {
-    let is_pod =
-        |endpoint: &Value| endpoint["targetRef"]["name"] == name(pod) && endpoint["conditions"]["ready"] == true;
-    workload.network.iter().filter(|object| object["kind"] == "Service").all(|service| {
+fn is_published(workload: &Workload, pod: &Object, slices: &[&Object]) -> bool {
+    let is_pod = |endpoint: &Endpoint| {
+        endpoint.target_ref.as_ref().is_some_and(|target| text(&target.name) == pod.name())
+            && endpoint.conditions.as_ref().is_some_and(|conditions| conditions.ready == Some(true))
+    };
+    workload.network.iter().filter(|object| object.kind() == Kind::Service).all(|service| {
         slices.iter().any(|slice| {
-            label(slice, "kubernetes.io/service-name") == name(service) && items(&slice["endpoints"]).iter().any(is_pod)
+            slice.label("kubernetes.io/service-name") == service.name()
+                && slice.typed::<EndpointSlice>().is_some_and(|slice| slice.endpoints.iter().flatten().any(is_pod))
         })
     })
 }
 
-fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> Option<Failure> {
-    let ran = |reason: String| Some(Failure { pod: Some(name(pod).to_owned()), ..Failure::new(reason) });
+fn failure(workload: &Workload, object: &Object, pod: &Object, age: Duration) -> Option<Failure> {
+    let ran = |reason: String| Some(Failure { pod: Some(pod.name().to_owned()), ..Failure::new(reason) });
     if let Some(state) = pods::termination(pod) {
-        let (code, restarts) = (number(&state["exitCode"]), number(&pods::status(pod)["restartCount"]));
+        let (code, restarts) = (state.exit_code, count(pods::status(pod).map(|status| status.restart_count)));
         let is_final = if workload.is_job() {
-            code != 0 && condition(object, "Failed").is_some()
+            code != 0 && object.condition("Failed").is_some()
         } else {
             !workload.restarts
-                || state["reason"] == "StartError"
+                || text(&state.reason) == "StartError"
                 || restarts >= MAX_RESTARTS
-                || matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
+                || pods::has_ended(pod)
         };
-        return match text(&state["reason"]) {
+        return match text(&state.reason) {
             _ if !is_final => None,
-            "StartError" => Some(Failure::new(format!("cannot start: {}", text(&state["message"])))),
+            "StartError" => Some(Failure::new(format!("cannot start: {}", text(&state.message)))),
             "OOMKilled" => ran("ran out of memory".to_owned()),
             _ if code == 0 => ran("exited with code 0; set `restart: \"no\"` if it is meant to run once".to_owned()),
             _ => ran(format!("exited with code {code}")),
@@ -205,74 +206,70 @@ fn failure(workload: &Workload, object: &Value, pod: &Value, age: Duration) -> O
 }
 
 /// Returns why a pod's container will not start, if waiting is unlikely to help.
-pub(in crate::commands) fn start_failure(pod: &Value, age: Duration) -> Option<String> {
-    let is_stuck = match text(&pods::status(pod)["state"]["waiting"]["reason"]) {
-        _ if pod["status"]["phase"] == "Failed" => true,
-        "" => age > if pod["spec"]["nodeName"].is_null() { SCHEDULING_TIMEOUT } else { NODE_TIMEOUT },
-        "ContainerCreating" | "PodInitializing" => match text(&sandbox(pod)["reason"]) {
-            "" => age > 2 * LISTEN_TIMEOUT,
-            "FailedMount" => age > MOUNT_TIMEOUT,
-            _ => age > SANDBOX_TIMEOUT,
-        },
+pub(in crate::commands) fn start_failure(pod: &Object, age: Duration) -> Option<String> {
+    let is_stuck = match pods::waiting_reason(pod).unwrap_or_default() {
+        _ if pods::has_failed(pod) => true,
+        "" => age > if pod.pod_spec().node_name.is_none() { SCHEDULING_TIMEOUT } else { NODE_TIMEOUT },
+        "ContainerCreating" | "PodInitializing" => {
+            match pod_condition(pod, SANDBOX_CONDITION).map_or("", |it| text(&it.reason)) {
+                "" => age > 2 * LISTEN_TIMEOUT,
+                "FailedMount" => age > MOUNT_TIMEOUT,
+                _ => age > SANDBOX_TIMEOUT,
+            }
+        }
         "CrashLoopBackOff" => false,
         _ => true,
     };
     is_stuck.then(|| format!("cannot start: {}", waiting_reason(pod)))
 }
 
-/// Returns the condition in which the node says why it cannot set up the pod's network or volumes.
-fn sandbox(pod: &Value) -> &Value {
-    items(&pod["status"]["conditions"])
-        .iter()
-        .find(|it| it["type"] == "PodReadyToStartContainers")
-        .unwrap_or(&Value::Null)
+fn pod_condition<'a>(pod: &'a Object, kind: &str) -> Option<&'a PodCondition> {
+    pods::pod_status(pod)?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
 }
 
-fn waiting_reason(pod: &Value) -> String {
-    let container = &pod["spec"]["containers"][0];
+fn waiting_reason(pod: &Object) -> String {
     if pods::is_running(pod) {
-        return match &container["startupProbe"]["tcpSocket"]["port"] {
-            Value::Null => "the health check has not passed".to_owned(),
-            port => {
-                format!("port {port} accepts no connections; add a `healthcheck`, or disable it, if that is expected")
-            }
+        return match pod.container().startup_probe.as_ref().and_then(|probe| probe.tcp_socket.as_ref()) {
+            None => "the health check has not passed".to_owned(),
+            Some(socket) => format!(
+                "port {} accepts no connections; add a `healthcheck`, or disable it, if that is expected",
+                json!(socket.port)
+            ),
         };
     }
-    let waiting = &pods::status(pod)["state"]["waiting"];
-    let scheduling = items(&pod["status"]["conditions"])
-        .iter()
-        .find(|found| found["type"] == "PodScheduled")
-        .unwrap_or(&Value::Null);
+    let message_of = |kind| pod_condition(pod, kind)?.message.as_deref();
     let candidates = [
-        &pod["status"]["message"],
-        &sandbox(pod)["message"],
-        &waiting["message"],
-        &waiting["reason"],
-        &scheduling["message"],
+        pods::pod_status(pod).and_then(|status| status.message.as_deref()),
+        message_of(SANDBOX_CONDITION),
+        pods::state(pod).and_then(|state| state.waiting.as_ref()?.message.as_deref()),
+        pods::waiting_reason(pod),
+        message_of("PodScheduled"),
     ];
-    candidates.into_iter().map(text).find(|reason| !reason.is_empty()).unwrap_or("the pod is pending").to_owned()
+    candidates.into_iter().flatten().find(|reason| !reason.is_empty()).unwrap_or("the pod is pending").to_owned()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
 
     use super::*;
 
     /// Describes the progress of the service `a`, whose only pod has had this container status for `seconds`.
-    fn describe(keys: &str, status: &Value, seconds: u64, is_update: bool) -> String {
+    fn describe(keys: &str, status: &serde_json::Value, seconds: u64, is_update: bool) -> String {
         let manifests =
             crate::translate::tests::convert(&format!("services: {{a: {{image: i, {keys}}}}}")).expect("valid");
         let workload = &manifests.workloads[0];
-        let mut pod = workload.object["spec"]["template"].clone();
+        let mut pod = workload.object.template_json().clone();
+        pod["kind"] = json!("Pod");
         pod["metadata"] = json!({"name": "a-1", "annotations": {names::REVISION: workload.revision}});
         pod["spec"]["nodeName"] = json!("node-1");
         pod["status"] = json!({"containerStatuses": [status]});
         let slice = json!({
+            "kind": "EndpointSlice",
             "metadata": {"labels": {"kubernetes.io/service-name": "a"}},
             "endpoints": [{"targetRef": {"name": "a-1"}, "conditions": {"ready": true}}],
         });
-        let object = json!({"status": {"replicas": 1, "updatedReplicas": 1, "availableReplicas": u8::from(status["ready"] == true)}});
+        let object = json!({"kind": "Deployment", "status": {"replicas": 1, "updatedReplicas": 1, "availableReplicas": u8::from(status["ready"] == true)}});
+        let [pod, slice, object] = [pod, slice, object].map(|json| Object::new(json).unwrap());
         let view = View {
             object: &object,
             pods: vec![(&pod, Duration::from_secs(seconds))],
@@ -295,7 +292,7 @@ mod tests {
         let workload = &manifests.workloads[0];
         let metadata =
             json!({"name": "a-1", "deletionTimestamp": "1970-01-01T00:00:10Z", "deletionGracePeriodSeconds": 10});
-        let pod = json!({"metadata": metadata, "spec": {"nodeName": "node-3"}});
+        let pod = Object::new(json!({"kind": "Pod", "metadata": metadata, "spec": {"nodeName": "node-3"}})).unwrap();
         let after = |seconds| {
             let (pods, now) = (vec![(&pod, Duration::from_secs(seconds))], Timestamp::MAX);
             progress(

@@ -1,33 +1,32 @@
 //! Deletes the objects that a project no longer needs. Claims are never pruned.
 
-use serde_json::Value;
-
 use super::credentials;
-use crate::cluster::{Cluster, Kind, pods};
+use crate::cluster::Cluster;
 use crate::commands::{live, release};
 use crate::images::Registries;
-use crate::json::{label, name};
-use crate::translate::{Manifests, names};
+use crate::names;
+use crate::object::{Kind, Object, pods};
+use crate::translate::Manifests;
 
 /// Removes the workloads of services that are no longer wanted, with their Services and policies.
-pub(in crate::commands) async fn remove_orphans(cluster: &Cluster, orphans: &[&Value]) -> anyhow::Result<()> {
+pub(in crate::commands) async fn remove_orphans(cluster: &Cluster, orphans: &[&Object]) -> anyhow::Result<()> {
     if orphans.is_empty() {
         return Ok(());
     }
     let left = cluster.delete_workloads(orphans).await?;
     for object in cluster.list(&live::NETWORK_KINDS).await? {
-        if orphans.iter().any(|orphan| name(orphan) == label(&object, names::SERVICE)) && !protects(&object, &left) {
+        if orphans.iter().any(|orphan| orphan.name() == object.label(names::SERVICE)) && !protects(&object, &left) {
             cluster.delete(&object).await?;
         }
     }
-    orphans.iter().for_each(|orphan| eprintln!("{}: removed", name(orphan)));
+    orphans.iter().for_each(|orphan| eprintln!("{}: removed", orphan.name()));
     Ok(())
 }
 
 /// Whether an object is the policy of one of these pods. A pod on a node that is cut off may still run.
-fn protects(object: &Value, pods: &[Value]) -> bool {
-    let service = label(object, names::SERVICE);
-    Kind::of(object) == Kind::Policy && pods.iter().any(|pod| label(pod, names::SERVICE) == service)
+fn protects(object: &Object, pods: &[Object]) -> bool {
+    let service = object.label(names::SERVICE);
+    object.kind() == Kind::Policy && pods.iter().any(|pod| pod.label(names::SERVICE) == service)
 }
 
 /// Deletes the Services, policies, Secrets, ConfigMaps and registry credentials that neither the manifests nor any
@@ -39,31 +38,32 @@ pub(in crate::commands) async fn prune(
 ) -> anyhow::Result<()> {
     let owners = cluster.list(&[Kind::Deployment, Kind::ReplicaSet, Kind::Job]).await?;
     let pods = cluster.list(&[Kind::Pod]).await?;
-    let workloads = owners.iter().filter(|owner| live::is_workload(owner));
-    let current: Vec<&Value> = workloads.map(|workload| &workload["spec"]["template"]).chain(&pods).collect();
+    let workloads = owners.iter().filter(|owner| owner.is_workload());
+    let current: Vec<&Object> = workloads.chain(&pods).collect();
     credentials::prune(cluster, registries, &current).await?;
     let released = release::mounted(cluster).await?;
-    let templates: Vec<&Value> = owners.iter().map(|owner| &owner["spec"]["template"]).collect();
+
     for object in cluster.list(&[Kind::Ingress, Kind::Service, Kind::Policy, Kind::Secret, Kind::ConfigMap]).await? {
-        let is_used = match (label(&object, names::SERVICE), Kind::of(&object)) {
+        let is_used = match (object.label(names::SERVICE), object.kind()) {
             ("", Kind::Policy) => {
-                let selector = object["spec"]["podSelector"]["matchLabels"].as_object();
-                selector.into_iter().flatten().any(|(key, _)| pods.iter().any(|pod| !label(pod, key).is_empty()))
+                let selector =
+                    object.policy_spec().pod_selector.as_ref().and_then(|selector| selector.match_labels.as_ref());
+                selector.into_iter().flatten().any(|(key, _)| pods.iter().any(|pod| !pod.label(key).is_empty()))
             }
             ("", Kind::Secret)
-                if name(&object) == cluster.scope.record(credentials::NAME) || release::is_record(&object) =>
+                if object.name() == cluster.scope.record(credentials::NAME) || release::is_record(&object) =>
             {
                 true
             }
             ("", kind) => {
-                let is_object = |file: (Kind, &str)| file == (kind, name(&object));
+                let is_object = |file: (Kind, &str)| file == (kind, object.name());
                 released.iter().any(|(kind, name)| is_object((*kind, name)))
-                    || templates.iter().copied().chain(&pods).flat_map(pods::files).any(is_object)
+                    || owners.iter().chain(&pods).flat_map(pods::files).any(is_object)
             }
             // The object of a service that this command did not select, or whose pod was left behind.
             (service, _) => {
                 manifests.workloads.iter().all(|workload| workload.id != service)
-                    && (protects(&object, &pods) || owners.iter().any(|owner| label(owner, names::SERVICE) == service))
+                    && (protects(&object, &pods) || owners.iter().any(|owner| owner.label(names::SERVICE) == service))
             }
         };
         if !is_wanted(manifests, &object) && !is_used {
@@ -73,8 +73,8 @@ pub(in crate::commands) async fn prune(
     Ok(())
 }
 
-pub(super) fn is_wanted(manifests: &Manifests, object: &Value) -> bool {
-    manifests.objects().any(|wanted| wanted["kind"] == object["kind"] && name(wanted) == name(object))
+pub(super) fn is_wanted(manifests: &Manifests, object: &Object) -> bool {
+    manifests.objects().any(|wanted| wanted.kind() == object.kind() && wanted.name() == object.name())
 }
 
 #[cfg(test)]
@@ -85,7 +85,9 @@ mod tests {
 
     #[test]
     fn a_policy_stays_while_a_pod_of_its_service_is_left() {
-        let object = |kind, service| json!({"kind": kind, "metadata": {"labels": {(names::SERVICE): service}}});
+        let object = |kind, service| {
+            Object::new(json!({"kind": kind, "metadata": {"labels": {(names::SERVICE): service}}})).unwrap()
+        };
         let left = [object("Pod", "web")];
         assert!(protects(&object("NetworkPolicy", "web"), &left));
         assert!(!protects(&object("NetworkPolicy", "db"), &left));

@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use corten_base::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Kind};
+use crate::cluster::Cluster;
 
 const NAME: &str = "compose-pulled-images";
 /// The key of the ConfigMap, which has the version of the format.
@@ -27,9 +26,9 @@ pub(in crate::commands) struct Pull {
 }
 
 pub(super) async fn read(cluster: &Cluster) -> anyhow::Result<Pulled> {
-    let record = cluster.get(Kind::ConfigMap, &cluster.scope.record(NAME)).await?.unwrap_or_default();
-    serde_json::from_str(record["data"][KEY].as_str().unwrap_or("{}")).with_context(|| {
-        format!("ConfigMap {} in namespace {} is invalid: delete it", crate::json::name(&record), cluster.namespace)
+    let record = cluster.read_record(NAME).await?;
+    serde_json::from_str(record.get(KEY).map_or("{}", String::as_str)).with_context(|| {
+        format!("ConfigMap {} in namespace {} is invalid: delete it", cluster.scope.record(NAME), cluster.namespace)
     })
 }
 
@@ -37,15 +36,9 @@ pub(in crate::commands) async fn write(cluster: &Cluster, pulled: &Pulled) -> an
     if pulled.is_empty() {
         return delete(cluster).await;
     }
-    let mut record = object(cluster);
-    record["data"][KEY] = json!(serde_json::to_string(pulled)?);
-    cluster.apply(&record).await.map(drop)
+    cluster.write_record(NAME, &[(KEY.to_owned(), serde_json::to_string(pulled)?)].into()).await
 }
 
 pub(in crate::commands) async fn delete(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.delete(&object(cluster)).await
-}
-
-fn object(cluster: &Cluster) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster.scope.record(NAME)}})
+    cluster.write_record(NAME, &BTreeMap::new()).await
 }

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use corten_base::Random;
 use serde_json::Value;
 
-use crate::cluster::Kind;
 use crate::commands::live;
-use crate::json::{annotation, clean, name};
-use crate::translate::{Workload, names};
+use crate::json::{clean, container_mut, template_mut};
+use crate::names;
+use crate::object::Object;
+use crate::translate::Workload;
 
 /// Why services are restarted, by the name of their workload.
 pub(in crate::commands) type Restarts = BTreeMap<String, &'static str>;
@@ -25,7 +26,7 @@ pub(in crate::commands) fn hash(revision: &str) -> &str {
 /// workload must come after its dependencies.
 pub(in crate::commands) fn add_dependents(workloads: &[Workload], restarts: &mut Restarts) {
     for workload in workloads {
-        let followed = annotation(&workload.object["spec"]["template"], names::DEPENDENCIES);
+        let followed = workload.object.pod_annotation(names::DEPENDENCIES);
         let is_followed = |other: &Workload| {
             restarts.contains_key(&other.id) && followed.split(',').any(|known| known == hash(&other.revision))
         };
@@ -37,31 +38,38 @@ pub(in crate::commands) fn add_dependents(workloads: &[Workload], restarts: &mut
 
 /// Gives each workload whose settings are those of the live one either the live revision, or a new one if it is in
 /// `restarts`. Adds those whose containers have finished to `restarts`. `parts` are the pods and ReplicaSets.
-pub(in crate::commands) fn align(workloads: &mut [Workload], live: &[Value], parts: &[Value], restarts: &mut Restarts) {
+pub(in crate::commands) fn align(
+    workloads: &mut [Workload],
+    live: &[Object],
+    parts: &[Object],
+    restarts: &mut Restarts,
+) -> anyhow::Result<()> {
     for workload in workloads {
-        let is_same = |old: &&Value| {
-            name(old) == workload.id
-                && Kind::of(old) == Kind::of(&workload.object)
+        let is_same = |old: &&Object| {
+            old.name() == workload.id
+                && old.kind() == workload.object.kind()
                 && hash(live::revision(old)) == hash(&workload.revision)
         };
         let Some(old) = live.iter().find(is_same) else { continue };
-        if live::has_finished(old, parts) || (workload.is_job() && live::is_stopped(old)) {
+        if live::has_finished(old, parts) || (workload.is_job() && old.is_stopped()) {
             restarts.entry(workload.id.clone()).or_insert("its container has exited");
         }
         if restarts.contains_key(&workload.id) {
             workload.revision = format!("{}.{}", hash(&workload.revision), Random::system().suffix(8));
         } else {
             live::revision(old).clone_into(&mut workload.revision);
-            keep_pull_settings(&old["spec"]["template"], &mut workload.object["spec"]["template"]);
+            workload.object =
+                workload.object.edited(|json| keep_pull_settings(old.template_json(), template_mut(json)))?;
         }
     }
+    Ok(())
 }
 
 /// Keeps the way in which a running service gets its image. The revision does not cover it, so that neither `--pull`
 /// nor `docker login` restarts a service whose image is the same.
 fn keep_pull_settings(live: &Value, template: &mut Value) {
     for field in ["image", "imagePullPolicy"] {
-        template["spec"]["containers"][0][field] = live["spec"]["containers"][0][field].clone();
+        container_mut(template)[field] = live["spec"]["containers"][0][field].clone();
     }
     template["spec"]["imagePullSecrets"] = live["spec"]["imagePullSecrets"].clone();
     template["metadata"]["annotations"][names::IMAGE] = live["metadata"]["annotations"][names::IMAGE].clone();
@@ -79,19 +87,21 @@ mod tests {
     fn a_restart_reaches_dependents_and_outlasts_the_next_up() {
         let file = "services: {a: {image: i}, b: {image: i, depends_on: [a]},
             c: {image: i, depends_on: {a: {condition: service_started, restart: true}}}}";
-        let up = |live: &[Value], mut restarts: Restarts| {
+        let up = |live: &[Object], mut restarts: Restarts| {
             let mut workloads = convert(file).unwrap().workloads;
             add_dependents(&workloads, &mut restarts);
-            align(&mut workloads, live, &[], &mut restarts);
-            let applied = workloads.into_iter().map(|mut workload| {
-                workload.object["spec"]["template"]["metadata"]["annotations"][names::REVISION] =
-                    json!(workload.revision);
-                workload.object
+            align(&mut workloads, live, &[], &mut restarts).unwrap();
+            let applied = workloads.into_iter().map(|workload| {
+                let revision = json!(workload.revision);
+                workload
+                    .object
+                    .edited(|json| template_mut(json)["metadata"]["annotations"][names::REVISION] = revision)
+                    .unwrap()
             });
-            applied.collect::<Vec<Value>>()
+            applied.collect::<Vec<Object>>()
         };
         let mut first = up(&[], Restarts::new());
-        first[1]["spec"]["template"]["spec"]["containers"][0]["image"] = json!("i@sha256:1");
+        first[1] = first[1].edited(|json| container_mut(template_mut(json))["image"] = json!("i@sha256:1")).unwrap();
         let second = up(&first, [("a".to_owned(), "forced")].into());
         assert_eq!(first.iter().zip(&second).map(|(old, new)| old == new).collect::<Vec<_>>(), [false, true, false]);
         assert_eq!(up(&second, Restarts::new()), second);

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 use super::{Image, Options, Policy, Resolver, deployed_reference, policy};
-use crate::cluster::pods;
 use crate::commands::up::build;
 use crate::images::LocalImage;
-use crate::translate::names::repository;
+use crate::names::repository;
+use crate::object::{Object, pods};
 
 /// The origin of the image of a service with a `build` section.
 enum Source {
@@ -24,7 +22,7 @@ impl Resolver<'_> {
         &mut self,
         selected: &[String],
         options: &Options,
-        live: &[Value],
+        live: &[Object],
     ) -> anyhow::Result<BTreeMap<String, Image>> {
         let project = self.project;
         let mut built = BTreeMap::new();
@@ -50,7 +48,7 @@ impl Resolver<'_> {
         Ok(built)
     }
 
-    async fn source(&mut self, name: &str, options: &Options, live: &[Value]) -> anyhow::Result<Source> {
+    async fn source(&mut self, name: &str, options: &Options, live: &[Object]) -> anyhow::Result<Source> {
         let service = &self.project.defined[name];
         if !options.no_build && (options.build || service.text("pull_policy") == Some("build")) {
             return Ok(Source::NewBuild);
@@ -72,7 +70,7 @@ impl Resolver<'_> {
         Ok(if needs_no_build { Source::Name } else { Source::NewBuild })
     }
 
-    fn unless_superseded(&self, name: &str, found: LocalImage, live: &[Value]) -> Source {
+    fn unless_superseded(&self, name: &str, found: LocalImage, live: &[Object]) -> Source {
         let image = self.project.image(name);
         let pulled = self.pulled.get(&image).map(|pull| pull.reference.as_str());
         let current = pulled.or(deployed_reference(live, name, &image));
@@ -84,7 +82,6 @@ impl Resolver<'_> {
     }
 }
 
-fn is_deployed(live: &[Value], service: &str, image: &str) -> bool {
-    deployed_reference(live, service, image).is_some()
-        || live.iter().any(|workload| pods::image(&workload["spec"]["template"]) == image)
+fn is_deployed(live: &[Object], service: &str, image: &str) -> bool {
+    deployed_reference(live, service, image).is_some() || live.iter().any(|workload| pods::image(workload) == image)
 }

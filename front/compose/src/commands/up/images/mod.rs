@@ -9,16 +9,18 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::ValueEnum;
 use corten_base::{Clock, duration};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::pulled::{self, Pull, Pulled};
-use crate::cluster::{Cluster, pods};
+use crate::cluster::Cluster;
 use crate::commands::Connection;
 use crate::commands::live::workload_of;
 use crate::images::LocalImage;
-use crate::json::annotation;
+use crate::json::{container_mut, template_mut};
 use crate::load::{Node, Project};
-use crate::translate::{Target, Workload, names};
+use crate::names;
+use crate::object::{Object, pods};
+use crate::translate::{Target, Workload};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -87,23 +89,26 @@ impl Image {
     }
 
     /// Makes all nodes run this image.
-    pub(super) fn pin(&self, workload: &mut Workload) {
+    pub(super) fn pin(&self, workload: &mut Workload) -> anyhow::Result<()> {
         if let Some(settings) = &self.settings {
-            settings.record(&mut workload.object);
+            workload.object = settings.record(&workload.object)?;
         }
-        let template = &mut workload.object["spec"]["template"];
         let policy = match &self.reference {
-            _ if self.local.as_ref().is_some_and(|local| local.pinned.is_some()) => return,
-            Some(reference) => {
-                template["metadata"]["annotations"][names::IMAGE] = json!(pods::image(template));
-                template["spec"]["containers"][0]["image"] = json!(reference);
-                "IfNotPresent"
-            }
+            _ if self.local.as_ref().is_some_and(|local| local.pinned.is_some()) => return Ok(()),
+            Some(_) => "IfNotPresent",
             None if self.is_unresolved => "Always",
             None if self.must_be_present => "Never",
-            None => return,
+            None => return Ok(()),
         };
-        template["spec"]["containers"][0]["imagePullPolicy"] = json!(policy);
+        workload.object = workload.object.edited(|json| {
+            let template = template_mut(json);
+            if let Some(reference) = &self.reference {
+                template["metadata"]["annotations"][names::IMAGE] = json!(pods::image(&workload.object));
+                container_mut(template)["image"] = json!(reference);
+            }
+            container_mut(template)["imagePullPolicy"] = json!(policy);
+        })?;
+        Ok(())
     }
 
     /// Keeps the deployed name if it has the same digest. Each server has its own name for the registry.
@@ -171,7 +176,7 @@ impl<'a> Resolver<'a> {
         &mut self,
         selected: &[String],
         options: &Options,
-        live: &[Value],
+        live: &[Object],
         has_other_nodes: bool,
     ) -> anyhow::Result<BTreeMap<String, Image>> {
         let project = self.project;
@@ -199,7 +204,7 @@ impl<'a> Resolver<'a> {
                 pull.reference.clone_from(reference);
             }
             if image.local.is_none() {
-                image.settings = settings::Settings::recorded(workload_of(live, service), &name);
+                image.settings = workload_of(live, service).and_then(|it| settings::Settings::recorded(it, &name));
             }
             found.insert(service.to_owned(), image);
         }
@@ -348,9 +353,8 @@ fn stored(name: &str, local: Option<LocalImage>) -> Image {
 }
 
 /// Returns the name by digest under which a service runs the image `image`.
-fn deployed_reference<'a>(live: &'a [Value], service: &str, image: &str) -> Option<&'a str> {
-    let template = &workload_of(live, service)["spec"]["template"];
-    (annotation(template, names::IMAGE) == image).then(|| pods::image(template))
+fn deployed_reference<'a>(live: &'a [Object], service: &str, image: &str) -> Option<&'a str> {
+    workload_of(live, service).filter(|workload| workload.pod_annotation(names::IMAGE) == image).map(pods::image)
 }
 
 /// Replaces the tag or digest of a name.

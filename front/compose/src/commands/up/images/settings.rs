@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 
 use super::{Image, Resolver};
 use crate::images::BuildRequest;
-use crate::json::annotation;
-use crate::translate::{names, required_architecture};
+use crate::names;
+use crate::object::Object;
+use crate::translate::required_architecture;
 
 const VERSION: u32 = 1;
 /// The fields of an image's config on which a pod depends.
@@ -34,13 +35,13 @@ impl Settings {
         Ok(Self { version: VERSION, image: image.to_owned(), config })
     }
 
-    pub(super) fn recorded(workload: &Value, image: &str) -> Option<Self> {
-        let settings: Self = serde_json::from_str(annotation(workload, names::IMAGE_SETTINGS)).ok()?;
+    pub(super) fn recorded(workload: &Object, image: &str) -> Option<Self> {
+        let settings: Self = serde_json::from_str(workload.annotation(names::IMAGE_SETTINGS)).ok()?;
         (settings.version == VERSION && settings.image == image).then_some(settings)
     }
 
-    pub(super) fn record(&self, workload: &mut Value) {
-        workload["metadata"]["annotations"][names::IMAGE_SETTINGS] = json!(json!(self).to_string());
+    pub(super) fn record(&self, workload: &Object) -> anyhow::Result<Object> {
+        workload.annotated(names::IMAGE_SETTINGS, &json!(self).to_string())
     }
 }
 
@@ -107,9 +108,9 @@ mod tests {
 
     #[test]
     fn a_record_has_no_variables_and_applies_only_to_its_image() {
-        let mut workload = Value::Null;
+        let workload = Object::new(json!({"kind": "Job"})).unwrap();
         let config = json!({"Volumes": {"/data": {}}, "Env": ["TOKEN=secret"]});
-        Settings::new("db:1", config).unwrap().record(&mut workload);
+        let workload = Settings::new("db:1", config).unwrap().record(&workload).unwrap();
         assert_eq!(Settings::recorded(&workload, "db:1").unwrap().config, json!({"Volumes": {"/data": {}}}));
         assert!(Settings::recorded(&workload, "db:2").is_none());
         assert!(Settings::new("db:1", json!({"Cmd": ["a".repeat(MAX_BYTES)]})).is_err());

@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
+use corten_api::api::networking::v1::IngressBackend;
 use corten_api::well_known::REPLACED_PODS_ANNOTATION;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Applied, Rollout, Until, must_replace, updated_object};
-use crate::cluster::{Kind, Watcher, concurrently, pods};
+use crate::cluster::{Watcher, concurrently};
 use crate::commands::live::{self, revision};
 use crate::commands::up::preflight::needs_recreation;
 use crate::commands::up::progress::STOP_TIMEOUT;
 use crate::commands::up::{binds, fill, revision};
-use crate::json::{annotation, is_terminating, label, name, number};
-use crate::translate::{Workload, names};
+use crate::names;
+use crate::object::{Kind, Object, count, pods};
+use crate::translate::Workload;
 
 /// Time for the nodes to begin holding connections, and for the old pod to finish the requests that it has.
 const HOLD_DELAY: Duration = Duration::from_millis(80);
@@ -30,7 +32,7 @@ impl<'a> Rollout<'a> {
         if let Some(old) = live.take_if(|live| must_replace(workload, live)) {
             cluster.delete(&old).await?;
         }
-        if !workload.is_stateless && live.as_ref().is_none_or(|live| live["spec"]["replicas"] == 0) {
+        if !workload.is_stateless && live.as_ref().is_none_or(|live| live.replicas() == Some(0)) {
             // The pods of a deleted or stopped workload may still use the volumes.
             let stuck = cluster.wait_until_stopped(|pod| pods::belongs_to(pod, &workload.id), STOP_TIMEOUT).await?;
             if let Some(pod) = stuck.first() {
@@ -38,7 +40,7 @@ impl<'a> Rollout<'a> {
             }
         }
         let is_serving =
-            !workload.is_job() && live.as_ref().is_some_and(|live| number(&live["status"]["readyReplicas"]) > 0);
+            !workload.is_job() && live.as_ref().is_some_and(|live| count(live.deployment_status().ready_replicas) > 0);
         let is_changed = live.as_ref().is_some_and(|live| revision(live) != workload.revision);
         let mut previous = Vec::new();
         if is_serving && is_changed {
@@ -46,12 +48,12 @@ impl<'a> Rollout<'a> {
                 Some(existing) => existing.to_vec(),
                 None => cluster.list(&live::NETWORK_KINDS).await?,
             };
-            network.retain(|object| !live::is_workload(object) && label(object, names::SERVICE) == workload.id);
+            network.retain(|object| !object.is_workload() && object.label(names::SERVICE) == workload.id);
             previous.extend(live.iter().cloned().chain(network));
         }
-        let mut object = updated_object(workload, live.as_ref(), is_serving);
+        let mut object = updated_object(workload, live.as_ref(), is_serving)?;
         if self.target.is_some() {
-            crate::commands::warn(&binds::prepare(&mut object, live.as_ref()));
+            crate::commands::warn(&binds::prepare(&mut object, live.as_ref())?);
         }
         let hold = workload.stops_first.is_some() && !previous.is_empty();
         let may_defer = !hold && matches!(until, Until::Done);
@@ -73,7 +75,7 @@ impl<'a> Rollout<'a> {
             }
             _ if is_changed => verb.to_owned(),
             (Some(live), _) if binds::types(live).ne(binds::types(&object)) => "updating its bind mounts".to_owned(),
-            (Some(live), _) if live["spec"]["replicas"] != object["spec"]["replicas"] => {
+            (Some(live), _) if live.replicas() != object.replicas() => {
                 format!("scaling to {}", workload.replicas)
             }
             _ if self.unchecked.contains(&workload.name) => {
@@ -87,7 +89,7 @@ impl<'a> Rollout<'a> {
     }
 
     pub(super) async fn apply_deferred(&mut self, workload: &Workload) -> anyhow::Result<()> {
-        let is_ready = |pod: &Value| annotation(pod, names::REVISION) == workload.revision && pods::is_ready(pod);
+        let is_ready = |pod: &Object| pod.annotation(names::REVISION) == workload.revision && pods::is_ready(pod);
         if let Some(applied) = self.applied.get_mut(workload.name.as_str()).filter(|it| !it.deferred.is_empty())
             && (workload.replicas == 0 || self.watcher.objects(Kind::Pod).any(is_ready))
         {
@@ -98,13 +100,13 @@ impl<'a> Rollout<'a> {
     }
 
     /// Applies a service's network objects. With `hold`, nodes then keep its new connections for its next pods.
-    async fn apply_network(&self, workload: &Workload, hold: bool, deferred: &[Value]) -> anyhow::Result<()> {
+    async fn apply_network(&self, workload: &Workload, hold: bool, deferred: &[Object]) -> anyhow::Result<()> {
         let current = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id));
-        let replaced = current.filter(|pod| pods::is_running(pod)).map(name).collect::<Vec<_>>().join(",");
+        let replaced = current.filter(|pod| pods::is_running(pod)).map(Object::name).collect::<Vec<_>>().join(",");
         for object in workload.network.iter().filter(|object| !deferred.contains(object)) {
             let mut object = object.clone();
-            if hold && Kind::of(&object) == Kind::Service {
-                object["metadata"]["annotations"][REPLACED_PODS_ANNOTATION] = json!(replaced);
+            if hold && object.kind() == Kind::Service {
+                object = object.annotated(REPLACED_PODS_ANNOTATION, &replaced)?;
             }
             self.replace(&object).await?;
         }
@@ -115,9 +117,9 @@ impl<'a> Rollout<'a> {
     }
 
     /// Applies an object. A Service that cannot be updated is deleted first.
-    async fn replace(&self, object: &Value) -> anyhow::Result<()> {
-        if Kind::of(object) == Kind::Service
-            && self.watcher.get(Kind::Service, name(object)).is_some_and(|live| needs_recreation(live, object))
+    async fn replace(&self, object: &Object) -> anyhow::Result<()> {
+        if object.kind() == Kind::Service
+            && self.watcher.get(Kind::Service, object.name()).is_some_and(|live| needs_recreation(live, object))
         {
             self.cluster.delete(object).await?;
         }
@@ -130,20 +132,20 @@ impl<'a> Rollout<'a> {
         for (service, applied) in self.applied.iter().filter(|(_, applied)| !applied.is_done) {
             let Some(deployment) = applied.previous.first() else { continue };
             for old in &applied.previous {
-                let mut object = live::portable(old);
+                let mut object = live::portable(old)?;
                 // The failed version may have the volumes that the old one lacks.
-                if Kind::of(old) == Kind::Deployment && applied.object["spec"]["strategy"]["type"] == "Recreate" {
-                    object["spec"]["strategy"] = json!({"type": "Recreate"});
+                if old.kind() == Kind::Deployment && applied.object.recreates() {
+                    object = object.edited(|json| json["spec"]["strategy"] = json!({"type": "Recreate"}))?;
                 }
                 self.replace(&object).await?;
             }
             eprintln!("{service}: rolling back to the previous version");
-            restored.push((name(deployment).to_owned(), revision(deployment).to_owned()));
+            restored.push((deployment.name().to_owned(), revision(deployment).to_owned()));
         }
         let is_restored = |watcher: &Watcher, (id, revision): &(String, String)| {
-            let pods: Vec<&Value> =
-                watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, id) && !is_terminating(pod)).collect();
-            pods.iter().all(|pod| annotation(pod, names::REVISION) == revision)
+            let pods: Vec<&Object> =
+                watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, id) && !pod.is_terminating()).collect();
+            pods.iter().all(|pod| pod.annotation(names::REVISION) == revision)
                 && pods.iter().any(|pod| pods::is_ready(pod))
         };
         let wait = self.watcher.until(|watcher| Ok(restored.iter().all(|it| is_restored(watcher, it)).then_some(())));
@@ -152,9 +154,17 @@ impl<'a> Rollout<'a> {
 }
 
 /// Returns a service's Ingress with its Service and policy, if that leads to another port than the `previous` one.
-fn moved_route(workload: &Workload, previous: &[Value]) -> Vec<Value> {
-    let [old, new] = [previous, &workload.network].map(|all| all.iter().find(|it| Kind::of(it) == Kind::Ingress));
-    let backend = "/spec/rules/0/http/paths/0/backend";
-    let moved = old.zip(new).filter(|(old, new)| old.pointer(backend) != new.pointer(backend));
-    workload.network.iter().filter(|object| moved.is_some_and(|(_, new)| name(new) == name(object))).cloned().collect()
+fn moved_route(workload: &Workload, previous: &[Object]) -> Vec<Object> {
+    fn backend(ingress: &Object) -> Option<&IngressBackend> {
+        Some(&ingress.ingress_rules().next()?.http.as_ref()?.paths.first()?.backend)
+    }
+    let [old, new] = [previous, &workload.network].map(|all| all.iter().find(|it| it.kind() == Kind::Ingress));
+
+    let moved = old.zip(new).filter(|(old, new)| backend(old) != backend(new));
+    workload
+        .network
+        .iter()
+        .filter(|object| moved.is_some_and(|(_, new)| new.name() == object.name()))
+        .cloned()
+        .collect()
 }

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::anyhow;
+use corten_api::api::core::v1::Event;
 use corten_base::Clock;
 use kube::api::{ListParams, LogParams};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::preflight::PENDING;
 use super::progress::{self, Failure, Progress, View};
-use crate::cluster::{Cluster, Kind, Watcher, pods};
-use crate::json::{condition, is_terminating, name, number, text};
+use crate::cluster::{Cluster, Watcher};
+use crate::object::{Kind, Object, count, pods, text};
 use crate::translate::{Condition, Manifests, Target, Workload};
 pub(super) use object::{must_replace, updated_object};
 
@@ -45,7 +45,7 @@ pub(in crate::commands) struct Rollout<'a> {
     /// The services whose tag may stand for another image than the one that they run.
     pub(super) unchecked: BTreeSet<String>,
     /// The project's objects, if the workloads are known to need no change of the others.
-    pub(in crate::commands) existing: Option<&'a [Value]>,
+    pub(in crate::commands) existing: Option<&'a [Object]>,
     watcher: Watcher,
     applied: BTreeMap<&'a str, Applied>,
     /// For each pod, a summary of its state and the time at which that was first seen.
@@ -57,11 +57,11 @@ pub(in crate::commands) struct Rollout<'a> {
 
 struct Applied {
     /// The Deployment or Job, as the server returned it.
-    object: Value,
+    object: Object,
     /// The Deployment that was serving before this update, and its Services and policies.
-    previous: Vec<Value>,
+    previous: Vec<Object>,
     /// The objects of a route to another port, which the old pods do not serve. They wait for a new pod.
-    deferred: Vec<Value>,
+    deferred: Vec<Object>,
     is_done: bool,
 }
 
@@ -125,8 +125,8 @@ impl<'a> Rollout<'a> {
         let workloads = &self.manifests.workloads;
         // A container may look up any other service when it starts. Published ports may have to be released first.
         for object in workloads.iter().flat_map(|workload| &workload.network) {
-            let is_name = Kind::of(object) == Kind::Service && object["spec"]["type"] != "LoadBalancer";
-            if is_name && self.watcher.get(Kind::Service, name(object)).is_none() {
+            let is_name = object.kind() == Kind::Service && !object.is_load_balancer();
+            if is_name && self.watcher.get(Kind::Service, object.name()).is_none() {
                 self.cluster.apply(object).await?;
             }
         }
@@ -211,17 +211,17 @@ impl<'a> Rollout<'a> {
         let mut since = BTreeMap::new();
         for pod in self.watcher.objects(Kind::Pod) {
             let state = format!(
-                "{} {:?}",
-                pods::status(pod)["restartCount"],
-                [pods::is_running(pod), pods::is_ready(pod), is_terminating(pod)]
+                "{:?} {:?}",
+                pods::status(pod).map(|status| status.restart_count),
+                [pods::is_running(pod), pods::is_ready(pod), pod.is_terminating()]
             );
-            let known = self.since.remove(name(pod)).filter(|(known, _)| *known == state);
+            let known = self.since.remove(pod.name()).filter(|(known, _)| *known == state);
             let age = known.as_ref().map_or(Duration::ZERO, |(_, since)| since.elapsed());
-            let is_rolling = self.applied.values().any(|it| !it.is_done && pods::belongs_to(pod, name(&it.object)));
+            let is_rolling = self.applied.values().any(|it| !it.is_done && pods::belongs_to(pod, it.object.name()));
             if is_rolling && progress::is_in_transition(pod, age) {
                 self.busy_for = self.started.elapsed();
             }
-            since.insert(name(pod).to_owned(), known.unwrap_or((state, Instant::now())));
+            since.insert(pod.name().to_owned(), known.unwrap_or((state, Instant::now())));
         }
         self.since = since;
     }
@@ -230,19 +230,20 @@ impl<'a> Rollout<'a> {
         let Some(applied) = self.applied.get(workload.name.as_str()) else {
             return Progress::Starting("it waits for its dependencies or volumes".to_owned());
         };
-        let is_observed = |live: &&Value| {
-            live["metadata"]["uid"] == applied.object["metadata"]["uid"]
+        let is_observed = |live: &&Object| {
+            live.uid() == applied.object.uid()
                 && (workload.is_job()
-                    || number(&live["status"]["observedGeneration"])
-                        >= number(&applied.object["metadata"]["generation"]))
+                    || count(live.deployment_status().observed_generation)
+                        >= count(applied.object.metadata().generation))
         };
-        let Some(object) = self.watcher.get(Kind::of(&workload.object), &workload.id).filter(is_observed) else {
+        let Some(object) = self.watcher.get(workload.object.kind(), &workload.id).filter(is_observed) else {
             return Progress::Starting("the controller has not seen it yet".to_owned());
         };
-        let age = |pod: &Value| self.since.get(name(pod)).map_or(Duration::ZERO, |(_, since)| since.elapsed());
+        let age = |pod: &Object| self.since.get(pod.name()).map_or(Duration::ZERO, |(_, since)| since.elapsed());
         // The watch may still show the pods of the Job that this one replaces.
-        let is_owned = |pod: &Value| {
-            !workload.is_job() || pod["metadata"]["ownerReferences"][0]["uid"] == object["metadata"]["uid"]
+        let is_owned = |pod: &Object| {
+            !workload.is_job()
+                || pod.metadata().owner_references.iter().flatten().any(|owner| owner.uid == object.uid())
         };
         let pods = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id) && is_owned(pod));
         let view = View {
@@ -254,17 +255,17 @@ impl<'a> Rollout<'a> {
             pods: pods.map(|pod| (pod, age(pod))).collect(),
             slices: self.watcher.objects(Kind::Slice).collect(),
         };
-        let services = workload.network.iter().filter_map(|service| self.watcher.get(Kind::Service, name(service)));
-        match (progress::progress(workload, &view), services.filter_map(|service| condition(service, PENDING)).next()) {
+        let services = workload.network.iter().filter_map(|service| self.watcher.get(Kind::Service, service.name()));
+        match (progress::progress(workload, &view), services.filter_map(|service| service.condition(PENDING)).next()) {
             // Once everything is applied, no other service of the project is about to release the port.
             (Progress::Done, Some(pending))
                 if self.applied.len() == self.manifests.workloads.len()
                     && view.pods.iter().all(|(_, age)| age.as_secs() > 5) =>
             {
-                Progress::Failed(Failure::new(format!("cannot publish its ports: {}", text(&pending["message"]))))
+                Progress::Failed(Failure::new(format!("cannot publish its ports: {}", pending.message)))
             }
             (Progress::Done, Some(pending)) if self.applied.len() == self.manifests.workloads.len() => {
-                Progress::Started(text(&pending["message"]).to_owned())
+                Progress::Started(pending.message.to_owned())
             }
             (progress, _) => progress,
         }
@@ -274,7 +275,7 @@ impl<'a> Rollout<'a> {
         if let Some(applied) = self.applied.get_mut(workload.name.as_str()).filter(|applied| !applied.is_done) {
             applied.is_done = true;
             let job = self.watcher.get(Kind::Job, &workload.id).filter(|_| workload.is_job());
-            let state = if job.is_some_and(|job| condition(job, "Complete").is_some()) {
+            let state = if job.is_some_and(|job| job.condition("Complete").is_some()) {
                 "completed"
             } else {
                 workload.health_timeout.map_or("running", |_| "healthy")
@@ -304,8 +305,8 @@ impl<'a> Rollout<'a> {
         let params = ListParams::default().fields(&format!("involvedObject.name={pod},reason=Unhealthy"));
         let events =
             self.cluster.search(Kind::Event, Some(&self.cluster.namespace), &params).await.unwrap_or_default().0;
-        if let Some(event) = events.last().filter(|_| failure.is_unhealthy) {
-            message += &format!("\n  {}", text(&event["message"]).trim());
+        if let Some(event) = events.last().and_then(Object::typed::<Event>).filter(|_| failure.is_unhealthy) {
+            message += &format!("\n  {}", text(&event.message).trim());
         }
         let params = LogParams { tail_lines: Some(LOG_LINES), limit_bytes: Some(8192), ..LogParams::default() };
         if let Ok(request) = self.cluster.request(Kind::Pod).logs(&pod, &params) {

@@ -13,12 +13,12 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use super::binds;
-use crate::cluster::{Cluster, Kind};
+use crate::cluster::Cluster;
 use crate::commands::{Connection, bind_record};
-use crate::json::{label, name, text};
 use crate::load::{Node, Project};
+use crate::names;
+use crate::object::{Kind, Object};
 use crate::translate::files::{self, Content, Contents};
-use crate::translate::{names, published_address};
 use content::Source;
 use decide::{Decision, KEY, Local, decide};
 use mount::Mount;
@@ -42,7 +42,7 @@ pub(super) async fn plan(
     project: &Project,
     cluster: &Cluster,
     is_on_node: bool,
-    live: &[Value],
+    live: &[Object],
 ) -> anyhow::Result<Shipment> {
     let mut shipment = Shipment { project: project.clone(), files: Contents::new(), uploads: Vec::new() };
     if !is_on_node {
@@ -53,9 +53,9 @@ pub(super) async fn plan(
         return Ok(shipment);
     }
     let (claims, mut locations) = tokio::try_join!(cluster.list(&[Kind::Claim]), bind_record::read(cluster))?;
-    locations.retain(|id, _| live.iter().all(|workload| name(workload) != id));
-    locations.extend(live.iter().filter_map(|workload| Some((name(workload).to_owned(), binds::location(workload)?))));
-    let exists = |volume: &str| claims.iter().any(|claim| name(claim) == cluster.scope.name(volume));
+    locations.retain(|id, _| live.iter().all(|workload| workload.name() != id));
+    locations.extend(live.iter().filter_map(|workload| Some((workload.name().to_owned(), binds::location(workload)?))));
+    let exists = |volume: &str| claims.iter().any(|claim| claim.name() == cluster.scope.name(volume));
     mount::share_volumes(&mut mounts, exists);
     let ids: BTreeSet<String> = project.defined.keys().map(|service| cluster.scope.name(service)).collect();
 
@@ -105,12 +105,12 @@ fn check_unchosen(mount: &Mount<'_>, decision: &Decision) -> anyhow::Result<()> 
     let facts = &mount.facts;
     let is_copy = *decision == Decision::Files;
     let is_empty_bind = *decision == Decision::Bind && matches!(facts.local, Local::Missing | Local::EmptyDirectory);
-    let claim = text(&mount.live["persistentVolumeClaim"]["claimName"]);
+    let claim = mount.live_claim();
     if facts.choice.is_some() {
         Ok(())
     } else if !claim.is_empty() && (is_copy || is_empty_bind && mount::is_generated(claim)) {
         Err(mount.refuse(&format!("would take the place of the volume {claim}")))
-    } else if is_copy && mount.live["hostPath"].is_object() {
+    } else if is_copy && mount.live.is_some_and(|volume| volume.host_path.is_some()) {
         Err(mount.refuse("would take the place of the files on its node: run `up` there"))
     } else if is_copy && [".env", ".git"].iter().any(|name| facts.source.join(name).exists()) {
         Err(mount.refuse("contains .env or .git, so a copy may publish secrets"))
@@ -156,7 +156,7 @@ impl Shipment {
     }
 
     fn add_volume(&mut self, mount: &Mount<'_>, cluster: &Cluster) -> anyhow::Result<()> {
-        let previous = text(&mount.live["persistentVolumeClaim"]["claimName"]);
+        let previous = mount.live_claim();
         if !previous.is_empty() && previous != cluster.scope.name(&mount.volume) && mount.facts.choice.is_none() {
             return Err(
                 mount.refuse(&format!("would take the place of the volume {previous}: restore the former source"))
@@ -179,7 +179,11 @@ impl Shipment {
             None => {
                 let tag = format!("{}-files-{}", cluster.scope.name(mount.service), names::hash(target.as_bytes()));
                 // A dry run keeps this name.
-                let image = mount.live["image"]["reference"].as_str().unwrap_or(&tag).to_owned();
+                let image = mount
+                    .live
+                    .and_then(|volume| volume.image.as_ref()?.reference.as_deref())
+                    .unwrap_or(&tag)
+                    .to_owned();
                 self.uploads.push(Upload { key: key.clone(), tag, source });
                 Content::Image(image)
             }
@@ -191,14 +195,14 @@ impl Shipment {
 }
 
 /// Keeps the ports on localhost inside the cluster, unless a node has them, where a proxy may depend on them.
-async fn unpublish_localhost(project: &mut Project, cluster: &Cluster, live: &[Value]) -> anyhow::Result<()> {
+async fn unpublish_localhost(project: &mut Project, cluster: &Cluster, live: &[Object]) -> anyhow::Result<()> {
     let is_loopback =
         |address: Option<&str>| address.and_then(|it| it.parse().ok()).is_some_and(|it: Ipv4Addr| it.is_loopback());
     for service in project.order.clone() {
         let id = cluster.scope.name(&service);
         let ports = project.unpublish(&service, |port| is_loopback(port.text("host_ip")));
-        let node = live.iter().find(|workload| name(workload) == id).map_or("", binds::node);
-        let is_local = |it: &Value| label(it, names::SERVICE) == id && is_loopback(published_address(&it["spec"]));
+        let node = live.iter().find(|workload| workload.name() == id).map_or("", binds::node);
+        let is_local = |it: &Object| it.label(names::SERVICE) == id && is_loopback(it.published_address());
         ensure!(
             ports.is_empty() || node.is_empty() || !cluster.list(&[Kind::Service]).await?.iter().any(is_local),
             "{service} would lose its ports on the localhost of {node}: run `up` there, or move them to `expose`"

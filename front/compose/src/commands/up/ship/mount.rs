@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use corten_api::api::core::v1::Volume;
 
 use super::decide::{Decision, Facts, KEY, Local, decide};
 use super::{below, content};
-use crate::json::{items, name};
 use crate::load::{Node, Project};
-use crate::translate::{Scope, names};
+use crate::names;
+use crate::object::{Object, pods};
+use crate::translate::Scope;
 
 pub(super) struct Mount<'a> {
     pub(super) service: &'a str,
@@ -20,12 +21,17 @@ pub(super) struct Mount<'a> {
     pub(super) subpath: Option<String>,
     /// As in [`content::Source`].
     pub(super) mount_points: Vec<(String, bool)>,
-    /// The volume that the running service has at the target; null if there is none.
-    pub(super) live: &'a Value,
+    /// The volume that the running service has at the target.
+    pub(super) live: Option<&'a Volume>,
     pub(super) facts: Facts<'a>,
 }
 
 impl Mount<'_> {
+    /// Returns the claim that the running service has at the target; empty if it has none.
+    pub(super) fn live_claim(&self) -> &str {
+        self.live.and_then(|volume| volume.persistent_volume_claim.as_ref()).map_or("", |claim| &claim.claim_name)
+    }
+
     pub(super) fn refuse(&self, reason: &str) -> anyhow::Error {
         let error = self.entry.error(format!("the bind mount {} of {} {reason}", self.shown, self.service));
         anyhow::anyhow!("{error}\nhint: `{KEY}` in the mount's long syntax chooses `files`, `volume` or `omit`")
@@ -50,19 +56,19 @@ fn leads_outside(source: &Path, root: &Path) -> bool {
 }
 
 /// Returns the bind mounts of all services, selected or not.
-pub(super) fn all<'a>(project: &'a Project, scope: &Scope, is_on_node: bool, live: &'a [Value]) -> Vec<Mount<'a>> {
+pub(super) fn all<'a>(project: &'a Project, scope: &Scope, is_on_node: bool, live: &'a [Object]) -> Vec<Mount<'a>> {
     let home = project.variables.get("HOME").map(Path::new);
     // A home directory may be under version control too.
     let mut parents = project.directory.ancestors().take_while(|directory| Some(*directory) != home);
     let root = parents.find(|directory| directory.join(".git").exists()).unwrap_or(&project.directory);
     let mut mounts = Vec::new();
     for (service, node) in &project.defined {
-        let workload = live.iter().find(|workload| name(workload) == scope.name(service));
+        let workload = live.iter().find(|workload| workload.name() == scope.name(service));
         for entry in node.items("volumes").iter().filter(|entry| entry.text("type") == Some("bind")) {
             let Some((source, target)) = entry.text("source").map(Path::new).zip(entry.text("target")) else {
                 continue;
             };
-            let live = workload.and_then(|workload| volume_at(workload, target)).unwrap_or(&Value::Null);
+            let live = workload.and_then(|workload| volume_at(workload, target));
             let path = respell(source, root);
             let facts = Facts {
                 source,
@@ -73,7 +79,7 @@ pub(super) fn all<'a>(project: &'a Project, scope: &Scope, is_on_node: bool, liv
                 is_in_project: path.starts_with(root) && !leads_outside(source, root),
                 is_build_context: node.text("build.context").is_some_and(|it| respell(it.as_ref(), root) == path),
                 has_volume: false,
-                was_copied: live["secret"].is_object() || live["image"].is_object(),
+                was_copied: live.is_some_and(|volume| volume.secret.is_some() || volume.image.is_some()),
                 is_on_node,
             };
             let shown = portable(&path, &project.directory, root, home);
@@ -104,10 +110,8 @@ pub(super) fn share_volumes(mounts: &mut [Mount<'_>], exists: impl Fn(&str) -> b
     }
 }
 
-fn volume_at<'a>(workload: &'a Value, target: &str) -> Option<&'a Value> {
-    let spec = &workload["spec"]["template"]["spec"];
-    let mount = items(&spec["containers"][0]["volumeMounts"]).iter().find(|mount| mount["mountPath"] == target)?;
-    items(&spec["volumes"]).iter().find(|volume| volume["name"] == mount["name"])
+fn volume_at<'a>(workload: &'a Object, target: &str) -> Option<&'a Volume> {
+    Some(pods::mounts(workload).find(|(mount, _)| mount.mount_path == target)?.1)
 }
 
 /// Returns a source relative to the project's directory if it is below `root`, or else to the home directory.

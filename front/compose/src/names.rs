@@ -16,7 +16,7 @@ pub(crate) const NETWORK: &str = "network.compose.corten.dev/";
 /// Prefix of the pod labels for additional DNS names.
 pub(crate) const ALIAS: &str = "alias.compose.corten.dev/";
 /// Pod annotation that changes when a tag moves.
-pub(super) const IMAGE_ID: &str = "compose.corten.dev/image-id";
+pub(crate) const IMAGE_ID: &str = "compose.corten.dev/image-id";
 /// Pod annotation that changes with the dependencies that have `restart: true`.
 pub(crate) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
 /// Pod annotation with the image's `VOLUME`s that have a claim, as a JSON list.
@@ -56,7 +56,7 @@ pub(crate) fn label_value(name: &str) -> String {
 }
 
 /// Returns a key unchanged if it is a valid annotation key.
-pub(super) fn annotation_key(key: &str) -> String {
+pub(crate) fn annotation_key(key: &str) -> String {
     if corten_api::label::key_problems(key).is_empty() { key.to_owned() } else { dns_label(key) }
 }
 
