@@ -248,14 +248,9 @@ fn serves(ingress: &Object, host: &str) -> bool {
 }
 
 /// The certificate is for the host, but from an unknown CA.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("this machine does not trust its issuer; name a private CA in SSL_CERT_FILE")]
 struct Untrusted;
-
-impl std::fmt::Display for Untrusted {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("this machine does not trust its issuer; name a private CA in SSL_CERT_FILE")
-    }
-}
 
 /// Sends a request on a new connection, and follows no redirect.
 async fn get(url: &str, trust: Trust) -> anyhow::Result<reqwest::Response> {

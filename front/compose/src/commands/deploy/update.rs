@@ -21,14 +21,9 @@ pub(super) struct Update<'a> {
     pub(super) sites: &'a Sites<'a>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted")]
 struct Interrupted;
-
-impl std::fmt::Display for Interrupted {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("interrupted")
-    }
-}
 
 impl Update<'_> {
     pub(super) async fn run(&self, signals: &mut Signals) -> anyhow::Result<()> {
