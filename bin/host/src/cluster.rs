@@ -10,13 +10,13 @@ use corten_admin_api::routes;
 use corten_apiserver::Identity;
 use corten_base::{Clock, Random, Tasks};
 use corten_client::{Informer, Informers};
-use corten_config::{Configuration, Settings};
+use corten_config::{Configuration, LiveConfig, Settings};
+use corten_jobs::Jobs;
 use corten_join::{Caller, KnownEpoch, ServerUrl, Worker};
 use corten_network::Lineage;
+use corten_node_maintenance::Follower;
 use corten_pki::NodePki;
-use corten_roles::{
-    ControlPlane, ControlPlaneConfig, FilesFor, Follower, LiveConfig, Node, NodeConfig, NodeConnection, sockets,
-};
+use corten_roles::{ControlPlane, ControlPlaneConfig, FilesFor, Node, NodeConfig, NodeConnection, sockets};
 use corten_store::Role as StoreRole;
 use futures::FutureExt;
 use serde_json::json;
@@ -76,14 +76,15 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let (clock, random, tasks) = (Clock::system(), Random::system(), Tasks::new());
         let (live, settings) = (LiveConfig::new(Arc::clone(&config)), &config.settings);
-        let node = Node::open(NodeConfig::new(live.clone(), clock.clone(), random.clone())?);
+        let jobs = Jobs::new(tasks.clone(), clock.clone());
+        let node = Node::open(NodeConfig::new(live.clone(), clock.clone(), random.clone(), jobs.clone())?);
         let socket = || sockets::bind(&corten_cli::control::socket(&settings.paths.run_dir));
         let (role, connection) = match &settings.node.server {
-            Some(url) => start_worker(settings, url, &clock, &tasks)?,
+            Some(url) => start_worker(settings, url, &clock, &jobs, &tasks)?,
             None => {
                 let api: Result<_, _> = listeners.api.into_iter().map(TcpListener::from_std).collect();
                 let api = api.context("cannot use the API server's socket")?;
-                let config = control_plane_config(&live, clock, random);
+                let config = control_plane_config(&live, clock, random, jobs.clone());
                 let control_plane = ControlPlane::start(config, api, &tasks).await?;
                 let service = control_plane.server().service(Identity::admin());
                 let service = control_plane.fallback().service(service, Caller::Admin, control::concerns_cluster);
@@ -97,7 +98,7 @@ impl Cluster {
             Role::Worker(worker) => (None, Some(Arc::clone(worker))),
         };
         let follow = known_servers::follow(role.server_listener(&config), &informers, settings);
-        tasks.spawn("servers", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
+        tasks.spawn_until_stopped("servers", follow);
         let listener = TcpListener::from_std(listeners.node).context("cannot use the node's socket")?;
         let node = node.start(connection, listener, &tasks).await?;
 
@@ -110,24 +111,24 @@ impl Cluster {
                 plane.server().add_document(routes::PROBLEMS, move |path| path.is_empty().then(&problems));
             }
             Role::Worker(worker) => {
-                let follow = corten_roles::follow_cluster_options(live.clone(), Arc::clone(worker)).boxed();
-                tasks.spawn("config", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
-                let live = live.clone();
+                let follow =
+                    corten_node_options::follow(live.clone(), Arc::clone(worker), corten_roles::options::check);
+                tasks.spawn_until_stopped("options", follow);
+                let (live, jobs) = (live.clone(), jobs.clone());
                 let local = move |route| match route {
                     routes::PROBLEMS => Some(problems()),
                     routes::CONFIG => Some(json!(worker_options(&live.current()))),
+                    routes::JOBS => Some(json!(jobs.list())),
                     _ => None,
                 };
                 tasks.spawn("control", control::serve_worker(socket()?, client.clone(), local, tasks.cancelled()));
             }
         }
         if !is_brief {
-            let follow = follower(&live, &client, &monitor).run();
-            tasks.spawn("node-maintenance", tasks.cancelled().run_until_cancelled_owned(follow).map(drop));
+            corten_node_maintenance::start(follower(&live, &client, &monitor), &jobs, &tasks);
         }
         let checks = Arc::clone(&monitor).run(client, corten_network::AddressWatch::open()?);
-        let cancel = tasks.cancelled();
-        tasks.spawn("host-monitor", async move { cancel.run_until_cancelled(checks).await.unwrap_or_default() });
+        tasks.spawn_until_stopped("host-monitor", checks);
         Ok(Self { role, config: live, node, monitor, tasks })
     }
 
@@ -219,7 +220,7 @@ fn follower(live: &LiveConfig, client: &kube::Client, monitor: &Arc<Monitor>) ->
     }
 }
 
-fn control_plane_config(live: &LiveConfig, clock: Clock, random: Random) -> ControlPlaneConfig {
+fn control_plane_config(live: &LiveConfig, clock: Clock, random: Random, jobs: Jobs) -> ControlPlaneConfig {
     let config = Arc::clone(live.started());
     let started = Arc::clone(&config);
     ControlPlaneConfig {
@@ -233,6 +234,7 @@ fn control_plane_config(live: &LiveConfig, clock: Clock, random: Random) -> Cont
         save_credentials: Arc::new(move |pki| {
             kubeconfig::save(&started.settings, pki, &known_servers::load(&started.paths().data_dir))
         }),
+        jobs,
         clock,
         random,
     }
@@ -267,6 +269,7 @@ fn start_worker(
     settings: &Settings,
     url: &ServerUrl,
     clock: &Clock,
+    jobs: &Jobs,
     tasks: &Tasks,
 ) -> anyhow::Result<(Role, NodeConnection)> {
     let dir = settings.paths.pki_dir();
@@ -277,11 +280,9 @@ fn start_worker(
     })?;
     let worker =
         Arc::new(Worker::new(url, pki.clone(), &settings.node.name, clock)?.with_epoch(KnownEpoch::load(&dir)));
-    let (shared, cancel) = (Arc::clone(&worker), tasks.cancelled());
-    tasks.spawn("renewal", async move {
-        cancel.run_until_cancelled(shared.renew_certificates(&dir, ip, second_ip)).await;
-    });
-    let revocations = corten_roles::worker_revocations(&settings.paths.pki_dir(), tasks)?;
+    let shared = Arc::clone(&worker);
+    tasks.spawn_until_stopped("renewal", async move { shared.renew_certificates(&dir, ip, second_ip).await });
+    let revocations = corten_roles::worker_revocations(&settings.paths.pki_dir(), jobs)?;
     let (informers, connected) = (Informers::new(worker.network_client(), tasks.cancelled()), Arc::clone(&worker));
     let connection = NodeConnection {
         url: url.to_string(),

@@ -11,7 +11,8 @@ use corten_config::paths::{KEY_FILE, RUN_DIR};
 use corten_config::{Configuration, Settings, Values, files, formats};
 use corten_join::KnownEpoch;
 use corten_pki::{ClusterCa, ROTATION_FILE, Rotation, SHARED_FILES};
-use corten_roles::{CLUSTER_ID_FILE, ClusterFiles};
+use corten_roles::CLUSTER_ID_FILE;
+use corten_server::ClusterFiles;
 use serde::{Deserialize, Serialize};
 
 /// Name of the options among the files, and in the data directory until the next start has saved them.

@@ -48,7 +48,7 @@ pub(crate) fn follow(
     let (sender, mut alive) = watch::channel(Vec::new());
     let listener = sender.clone();
     informers.get::<EndpointSlice>().on_change(move |_, slice| {
-        if let Some(servers) = slice.and_then(corten_roles::api_servers) {
+        if let Some(servers) = slice.and_then(corten_client::api_servers) {
             listener.send_replace(servers);
         }
     });
@@ -82,7 +82,7 @@ pub(crate) fn follow(
 
 /// A worker at another site uses a server's external address: the internal one needs the overlay, which needs the API.
 fn url(server: SocketAddr, nodes: &Informer<Node>, own: &Identity) -> ServerUrl {
-    let internal = corten_roles::server_address(server, own.ip, nodes);
+    let internal = corten_client::server_address(server, own.ip, nodes);
     // External addresses are IPv4.
     if own.ip.is_ipv6() || nodes.get("", &own.name).is_none_or(|node| site(&node).is_empty()) {
         return internal.into();

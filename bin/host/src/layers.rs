@@ -127,7 +127,7 @@ impl Layers {
     pub(crate) fn resolve(&self) -> anyhow::Result<Configuration> {
         logging::filter(&self.options.log)?;
         // Not the cached values: an earlier release has cached the names of their Secrets.
-        self.options.alerts()?;
+        corten_alerts::Settings::of(&self.options)?;
         let settings = self.settings()?;
         let given = Configuration::given(&settings.sources, self.membership.is_some());
         let (mut own, mut cache) = (Own::read(&given, &self.inherited), self.cache.clone());
@@ -139,7 +139,7 @@ impl Layers {
             cache.observe(self.joined.clone(), &own);
         }
         let config = Configuration::new(settings, own, cache)?;
-        config.options.check()?;
+        corten_roles::options::check(&config.options)?;
         if self.typed.is_some() && self.membership.is_none() {
             self.check_requested_ranges(&config)?;
         }

@@ -42,7 +42,7 @@ fn bind_node(config: &Configuration) -> Result<TcpListener, Problem> {
 }
 
 fn bind(option: &str, server: &str, address: IpAddr, port: u16) -> Result<TcpListener, Problem> {
-    let listener = corten_roles::sockets::listen(address, port);
+    let listener = corten_base::listen(address, port);
     listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener)).map_err(|error| {
         let (message, alternative) = match error.kind() {
             ErrorKind::AddrInUse => {

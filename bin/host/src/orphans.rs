@@ -6,6 +6,7 @@ use std::{fmt, fs};
 use anyhow::Context;
 use corten_config::Settings;
 use corten_config::paths::Paths;
+use corten_roles::options::Engines;
 use serde::Serialize;
 
 /// Their numbers. As text, a clause such as "2 pods still run".

@@ -7,7 +7,8 @@ use std::path::{Component, Path};
 use anyhow::{Context, bail};
 use corten_cli::control;
 use corten_config::identity::check_node_name;
-use corten_config::{Configuration, Settings, files, registries};
+use corten_config::{Configuration, Settings, files};
+use corten_roles::options::registries;
 use rustix::thread::CapabilitySet;
 
 use crate::{docker_link, kubeconfig};
@@ -33,7 +34,7 @@ pub(crate) fn check(config: &Configuration) -> anyhow::Result<()> {
         if let Some((option, port)) = etcd.filter(|(_, port)| taken.contains(port) || *port == options.peer_port) {
             bail!("{option} has the port {port}, which corten uses already: choose another");
         }
-        options.datastore_tls()?;
+        corten_roles::options::datastore_tls(options)?;
     }
     let is_adding_ipv6 = settings.network.ranges.ipv6.is_none() && options.cluster_cidr.len() > 1;
     if settings.node.ip.is_ipv6() {
@@ -103,7 +104,7 @@ pub(crate) fn check_privileges() -> anyhow::Result<()> {
 /// Fails if the machine's capacity is too small for the node settings.
 pub(crate) fn check_capacity(config: &Configuration) -> anyhow::Result<()> {
     let machine = corten_agent::Machine::detect(&config.paths().agent_dir());
-    config.options.node_settings()?.check_capacity(&machine).map_err(anyhow::Error::msg)
+    corten_agent::reservations::check_capacity(&config.options.node_settings()?, &machine).map_err(anyhow::Error::msg)
 }
 
 /// Creates `dir` and the subdirectories that hold Secrets with mode 0700. If `dir` exists it keeps its mode, since it

@@ -8,6 +8,7 @@ use corten_config::Settings;
 use corten_config::cluster::CACHE_FILE;
 use corten_config::files::remove;
 use corten_config::paths::KEY_FILE;
+use corten_roles::options::Engines;
 
 use crate::instance::{ClusterProcess, Lock};
 use crate::orphans::Orphans;
@@ -38,7 +39,7 @@ const DATA_DIR_ENTRIES: [&str; 28] = [
     "runtime",
     "corten-docker",
     "corten-ingress",
-    corten_roles::RELEASE_FILES,
+    corten_maintenance::RELEASE_FILES,
     "corten.json",
     "corten.tmp",
     "corten.lock",

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use corten_api::api::core::v1::Namespace;
+use corten_base::Clock;
+use corten_config::Configuration;
+use corten_server::SECRETS_PREFIX;
 use corten_store::{EtcdOptions, Location, Store, cluster_version};
-
-use crate::ControlPlaneConfig;
 
 /// How long old revisions stay readable. Matches upstream's etcd compaction interval: clients expect a continue token
 /// to expire after this time.
@@ -14,13 +16,11 @@ const HISTORY_RETENTION: Duration = Duration::from_secs(5 * 60);
 /// between a client's list and its watch; otherwise the watch fails with 410 and the client relists. An idle cluster
 /// does not use this much, because revisions also expire by age.
 const HISTORY_BYTES: usize = 32 << 20;
-/// The keys that are encrypted in an external etcd.
-pub const SECRETS_PREFIX: &str = "/registry/secrets/";
 /// The file in the PKI's directory that names the cluster: the UID of the namespace `kube-system`.
 pub const CLUSTER_ID_FILE: &str = "cluster-id";
 
-pub(crate) async fn open(config: &ControlPlaneConfig) -> anyhow::Result<Store> {
-    let (location, clock) = (location(config)?, config.clock.clone());
+pub(crate) async fn open(config: &Configuration, clock: Clock) -> anyhow::Result<Store> {
+    let location = location(config)?;
     let options = corten_store::Options { location, history: HISTORY_RETENTION, history_bytes: HISTORY_BYTES, clock };
     let store = Store::open(options).await.context("cannot open the store")?;
     cluster_version::check(&store.snapshot())?;
@@ -37,17 +37,22 @@ pub(crate) async fn open(config: &ControlPlaneConfig) -> anyhow::Result<Store> {
     Ok(store)
 }
 
-fn location(config: &ControlPlaneConfig) -> anyhow::Result<Location> {
-    let (options, directory) = (config.options(), config.live.started().settings.store_directory());
+fn location(config: &Configuration) -> anyhow::Result<Location> {
+    let (options, directory) = (&config.options, config.settings.store_directory());
     if !options.uses_external_etcd() {
         return Ok(Location::Disk(directory));
     }
     let (endpoints, encrypted_prefix) = (options.datastore_endpoint.clone(), SECRETS_PREFIX.into());
-    Ok(Location::Etcd(EtcdOptions { endpoints, tls: options.datastore_tls()?, directory, encrypted_prefix }))
+    Ok(Location::Etcd(EtcdOptions {
+        endpoints,
+        tls: crate::options::datastore_tls(options)?,
+        directory,
+        encrypted_prefix,
+    }))
 }
 
 /// Saves the cluster's ID once the store has one. A failure only postpones this to the next start.
-pub(crate) fn record_cluster_id(config: &ControlPlaneConfig, store: &Store) {
+pub(crate) fn record_cluster_id(config: &Configuration, store: &Store) {
     let path = config.paths().pki_dir().join(CLUSTER_ID_FILE);
     if let Some(id) = cluster_id(store).filter(|_| !path.exists())
         && let Err(error) = corten_base::write_atomic(&path, format!("{id}\n").as_bytes(), 0o600)
@@ -57,6 +62,5 @@ pub(crate) fn record_cluster_id(config: &ControlPlaneConfig, store: &Store) {
 }
 
 fn cluster_id(store: &Store) -> Option<String> {
-    let namespace = store.snapshot().get(b"/registry/namespaces/kube-system")?.value.clone();
-    Some(serde_json::from_slice::<serde_json::Value>(&namespace).ok()?["metadata"]["uid"].as_str()?.to_owned())
+    corten_server::object::<Namespace>(&store.snapshot(), "/registry/namespaces/kube-system")?.metadata.uid
 }

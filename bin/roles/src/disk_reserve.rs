@@ -1,7 +1,7 @@
 //! The disk space that pushes and pulls leave free, so that one namespace's images do not evict the pods of others.
 
-use corten_agent::settings::Eviction;
 use corten_image::{DiskReserve, DiskSpace};
+use corten_node_settings::Eviction;
 
 /// Room for the store, even if eviction is disabled.
 const MIN_PUSH_RESERVE_BYTES: u64 = 512 << 20;

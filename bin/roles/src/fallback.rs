@@ -3,29 +3,24 @@
 use std::sync::Arc;
 
 use corten_apiserver::{Identity, Server};
-use corten_base::Tasks;
-use corten_join::{Caller, Fallback};
+use corten_base::{Clock, Tasks};
+use corten_join::{Caller, Fallback, ServerUrl};
 use corten_pki::Pki;
 use corten_store::Store;
 use http::{Method, Request};
 use kube::client::Body;
 
-use crate::ControlPlaneConfig;
-
 pub(crate) fn start(
     server: &Server,
     store: &Store,
     pki: &Pki,
-    config: &ControlPlaneConfig,
+    own: ServerUrl,
+    clock: &Clock,
     tasks: &Tasks,
 ) -> anyhow::Result<Arc<Fallback>> {
-    let own = config.node().api_address().into();
-    let fallback = Fallback::new(own, pki.node().api_tls()?, pki.admin_tls()?, config.clock.clone());
-    let (shared, has_store, store, cancel) =
-        (Arc::clone(&fallback), server.has_store(), store.clone(), tasks.cancelled());
-    tasks.spawn("fallback", async move {
-        cancel.run_until_cancelled(Box::pin(shared.run(has_store, move || store.epoch()))).await;
-    });
+    let fallback = Fallback::new(own, pki.node().api_tls()?, pki.admin_tls()?, clock.clone());
+    let (shared, has_store, store) = (Arc::clone(&fallback), server.has_store(), store.clone());
+    tasks.spawn_until_stopped("fallback", async move { shared.run(has_store, move || store.epoch()).await });
     Ok(fallback)
 }
 

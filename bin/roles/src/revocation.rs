@@ -4,31 +4,25 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use corten_admin_api::routes::REVOCATIONS;
-use corten_apiserver::Server;
-use corten_base::{Backoff, Tasks, blocking};
+use corten_base::{Random, Tasks, blocking};
+use corten_client::Feed;
 use corten_config::{files, formats};
+use corten_jobs::{Job, Jobs, Next, RunsOn, async_trait};
 use corten_pki::Pki;
 use corten_revocation::certificate::{self, Holder};
-use corten_revocation::{List, Revocations};
+use corten_revocation::{List, Revocations, Version};
+use corten_server::{SERVERS, ServerContext};
 use corten_store::Store;
-use futures::FutureExt;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::ControlPlaneConfig;
-use crate::config::SERVER_RECORDS;
-use crate::json_lines::next_line;
-use crate::records::below;
+use tokio::sync::watch;
 
 /// The name of the list in the PKI directory.
 pub const REVOCATIONS_FILE: &str = "revocations.json";
 const VERSION: u32 = 1;
-const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), 2, Duration::from_secs(1));
-const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
 struct Saved {
@@ -36,10 +30,12 @@ struct Saved {
     revocations: List,
 }
 
+/// Saves the administrator's credentials.
+pub type SaveCredentials = Arc<dyn Fn(&Pki) -> anyhow::Result<()> + Send + Sync>;
 type AfterChange = Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
 
 /// Returns the list of a worker.
-pub fn worker_revocations(pki_dir: &Path, tasks: &Tasks) -> anyhow::Result<Arc<Revocations>> {
+pub fn worker_revocations(pki_dir: &Path, jobs: &Jobs) -> anyhow::Result<Arc<Revocations>> {
     let list = Arc::<Revocations>::default();
     let path = pki_dir.join(REVOCATIONS_FILE);
     match load(&path) {
@@ -48,21 +44,14 @@ pub fn worker_revocations(pki_dir: &Path, tasks: &Tasks) -> anyhow::Result<Arc<R
         }
         result => list.merge(result.with_context(|| format!("cannot read {}", path.display()))?),
     }
-    persist(&list, path, Arc::new(|| Ok(())), tasks);
+    persist(&list, path, Arc::new(|| Ok(())), jobs);
     Ok(list)
 }
 
-/// Serves users and revocation. It extends `save_credentials`, because a renewed certificate has no generation.
-pub(crate) fn start(
-    server: &Arc<Server>,
-    config: &mut ControlPlaneConfig,
-    pki: &Arc<Pki>,
-    tasks: &Tasks,
-) -> anyhow::Result<()> {
+/// Serves users and revocation. Returns an extension of `save`, because a renewed certificate has no generation.
+pub(crate) fn start(cx: &ServerContext, save: SaveCredentials, random: Random) -> anyhow::Result<SaveCredentials> {
+    let (server, clock) = (cx.api()?, cx.clock.clone());
     let list = Arc::clone(server.revocations());
-    let clock = config.clock.clone();
-    let random = config.random.clone();
-    let save = Arc::clone(&config.save_credentials);
     let is_unsaved = Mutex::new(false);
     let refresh = Arc::new(move |pki: &Pki, has_changed: bool| {
         let mut is_unsaved = is_unsaved.lock();
@@ -89,16 +78,15 @@ pub(crate) fn start(
         anyhow::Ok(())
     });
     let shared = Arc::clone(&refresh);
-    config.save_credentials = Arc::new(move |pki| shared(pki, true));
-    let own = Arc::clone(pki);
+    let own = Arc::clone(&cx.pki);
     let after_change = Arc::new(move || refresh(&own, false).context("cannot replace admin.conf"));
-    let path = config.paths().pki_dir().join(REVOCATIONS_FILE);
+    let path = cx.started().paths().pki_dir().join(REVOCATIONS_FILE);
     // After a restore, the file may be the only record of a revocation.
     let unusable = || format!("cannot read {}; copy it from another node, or delete it", path.display());
     server.revocations().merge(load(&path).with_context(unusable)?);
-    persist(server.revocations(), path, after_change, tasks);
-    server.serve_access(pki, |snapshot| below(snapshot, SERVER_RECORDS).map(|(name, _)| name.to_owned()).collect());
-    Ok(())
+    persist(server.revocations(), path, after_change, &cx.jobs);
+    server.serve_access(&cx.pki, |snapshot| SERVERS.names(snapshot).map(str::to_owned).collect());
+    Ok(Arc::new(move |pki| shared(pki, true)))
 }
 
 /// Returns the serial number for an approved certificate request.
@@ -110,30 +98,20 @@ pub(crate) fn serial(store: &Store, request: &[u8], random: [u8; 16]) -> [u8; 16
 
 /// Follows the servers' list. On a server, this matters while its node uses the other servers.
 pub(crate) fn follow(list: Arc<Revocations>, client: kube::Client, tasks: &Tasks) {
-    let follow = async move {
-        let mut backoff = RECONNECT;
+    let mut feed = Feed::new(client, &[REVOCATIONS.path()]);
+    tasks.spawn_until_stopped("revocations", async move {
         loop {
-            if let Err(error) = read(&list, &client, &mut backoff).await {
-                tracing::debug!(error = format!("{error:#}"), "cannot follow the revocation list");
+            if let Ok(received) = feed.next().await {
+                list.merge(received);
             }
-            tokio::time::sleep(backoff.next_delay()).await;
         }
-    };
-    tasks.spawn("revocations", tasks.cancelled().run_until_cancelled_owned(follow.boxed()).map(|_: Option<()>| ()));
-}
-
-async fn read(list: &Revocations, client: &kube::Client, backoff: &mut Backoff) -> anyhow::Result<()> {
-    let mut body = Box::pin(client.request_stream(http::Request::get(REVOCATIONS.path()).body(Vec::new())?).await?);
-    loop {
-        list.merge(next_line(&mut body).await?);
-        backoff.reset();
-    }
+    });
 }
 
 /// Saves each change.
-fn persist(list: &Arc<Revocations>, path: PathBuf, after_change: AfterChange, tasks: &Tasks) {
-    let task = save_changes(Arc::clone(list), path, after_change);
-    tasks.spawn("revocation-file", tasks.cancelled().run_until_cancelled_owned(task).map(drop));
+fn persist(list: &Arc<Revocations>, path: PathBuf, after_change: AfterChange, jobs: &Jobs) {
+    let file = File { list: Arc::clone(list), changes: list.subscribe(), path, after_change };
+    jobs.add("revocation-file", RunsOn::Each, file);
 }
 
 fn load(path: &Path) -> anyhow::Result<List> {
@@ -145,25 +123,30 @@ fn load(path: &Path) -> anyhow::Result<List> {
     Ok(serde_json::from_slice::<Saved>(&bytes)?.revocations)
 }
 
-async fn save_changes(list: Arc<Revocations>, path: PathBuf, after_change: AfterChange) {
-    let mut changes = list.subscribe();
-    loop {
-        let version = *changes.borrow_and_update();
-        let saved = Saved { version: VERSION, revocations: list.list() };
+struct File {
+    list: Arc<Revocations>,
+    changes: watch::Receiver<Version>,
+    path: PathBuf,
+    after_change: AfterChange,
+}
+
+#[async_trait]
+impl Job for File {
+    async fn pass(&mut self) -> anyhow::Result<Next> {
+        let version = *self.changes.borrow_and_update();
+        let saved = Saved { version: VERSION, revocations: self.list.list() };
         if !saved.revocations.is_empty() {
-            let path = path.clone();
-            let after_change = Arc::clone(&after_change);
-            let result =
-                blocking(move || after_change().and(files::update(&path, &serde_json::to_vec(&saved)?, 0o600))).await;
-            let error = result.map_err(anyhow::Error::from).flatten().err().map(|error| format!("{error:#}"));
-            list.report_saved(version, error.clone());
-            if let Some(error) = error {
-                tracing::warn!(error, "cannot save a revocation; will retry");
-                let _ = tokio::time::timeout(SAVE_RETRY_DELAY, changes.changed()).await;
-                continue;
-            }
+            let (path, after_change) = (self.path.clone(), Arc::clone(&self.after_change));
+            let save = move || after_change().and(files::update(&path, &serde_json::to_vec(&saved)?, 0o600));
+            let result = blocking(save).await.map_err(anyhow::Error::from).flatten();
+            self.list.report_saved(version, result.as_ref().err().map(|error| format!("{error:#}")));
+            result.context("cannot save a revocation")?;
         }
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
         // `list` holds the sender.
-        let _ = changes.changed().await;
+        let _ = self.changes.changed().await;
     }
 }

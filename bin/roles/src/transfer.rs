@@ -42,8 +42,8 @@ pub(crate) fn serve(agent: &Agent, layout: Layout) {
 
 fn start(layout: &Layout) -> io::Result<tokio::net::UnixStream> {
     let (ours, theirs) = UnixStream::pair()?;
-    let mut command = tokio::process::Command::new("/proc/self/exe");
-    command.arg0(corten_transfer::PROGRAM.name).arg(serde_json::to_string(layout)?);
+    let mut command = tokio::process::Command::from(corten_transfer::PROGRAM.command(corten_base::THIS_BINARY));
+    command.arg(serde_json::to_string(layout)?);
     let mut child = command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).spawn()?;
     tokio::spawn(async move { child.wait().await });
     ours.set_nonblocking(true)?;

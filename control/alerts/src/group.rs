@@ -6,6 +6,7 @@ use std::time::Duration;
 use corten_admin_api::alerts::Alert;
 use corten_base::Timestamp;
 use corten_why::{Cause, Finding, Item, Ref, Report, Severity, Source};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Scope;
@@ -27,7 +28,7 @@ const SHARED_PROBLEMS: [&str; 7] = [
 ];
 
 /// How a problem relates to the failure of a machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Relation {
     /// The machine is down.

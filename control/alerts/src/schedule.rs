@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_why::Subject;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -18,7 +19,7 @@ const CONCURRENCY: usize = 2;
 const IGNORED: [&str; 6] = ["leases", "configmaps", "secrets", "endpointslices", "dashboard", "claims"];
 
 /// A part of the cluster that is diagnosed on its own.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Scope {
     /// The nodes and the cluster itself.

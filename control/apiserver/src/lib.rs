@@ -57,10 +57,10 @@ pub use handlers::documents::RouteRequest;
 pub use identity::Identity;
 pub use kubelet::{NodeDialer, NodeStream};
 pub use server::{Caller, Config, Extension, Server, Service, StartError, decode_static_pod};
-pub use server::{HistoryConfig, KeyUser, PeerTransport};
+pub use server::{FeedSource, HistoryConfig, KeyUser, PeerTransport};
 pub use storage::encode as encode_stored;
 pub use version::KUBERNETES_VERSION;
 
 pub use crate::http::negotiate::accepts_gzip;
 pub use crate::http::request::Incoming;
-pub use crate::http::response::Body;
+pub use crate::http::response::{Body, Response};

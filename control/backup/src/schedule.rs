@@ -16,7 +16,8 @@ use crate::name::{Owner, misdated_marker};
 
 /// Time between the start of the process and the first look at the destination.
 const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);
-const RETRY: Backoff = Backoff::new(Duration::from_secs(30), 2, Duration::from_secs(30 * 60));
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(30);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(30);
 /// Timers stop while the machine is suspended, so long waits are split.
 const MAX_SLEEP: Duration = Duration::from_secs(60 * 60);
 /// A smaller correction of the clock does not make a snapshot misdated.
@@ -46,36 +47,38 @@ pub struct ScheduleStatus {
 }
 
 impl Schedule {
-    /// Saves snapshots until the future is dropped. `take` captures the state and returns the function that writes it.
-    pub async fn run<F, W>(
+    /// Returns the time until the first [`Self::step`], or `None` if the schedule is disabled.
+    #[must_use]
+    pub fn initial_delay(&self) -> Option<Duration> {
+        Some(INITIAL_DELAY.min(self.interval)).filter(|delay| !delay.is_zero())
+    }
+
+    /// Returns the delays after failed steps.
+    #[must_use]
+    pub fn backoff(&self) -> Backoff {
+        Backoff::new(MIN_RETRY_DELAY.min(self.interval), 2, MAX_RETRY_DELAY.min(self.interval))
+    }
+
+    /// Saves a snapshot if one is due, and returns the time until the next step. `take` captures the state and returns
+    /// the function that writes it.
+    pub async fn step<F, W>(
         &self,
         owner: &Owner,
         clock: &Clock,
         status: &watch::Sender<ScheduleStatus>,
         take: impl Fn() -> F,
-    ) where
+    ) -> anyhow::Result<Duration>
+    where
         F: Future<Output = anyhow::Result<W>>,
         W: Fn(&mut dyn Write) -> anyhow::Result<()> + Send + 'static,
     {
-        if self.interval.is_zero() {
-            return std::future::pending().await;
+        let result = self.save_if_due(owner, clock, status, &take).await;
+        let error = result.as_ref().err().map(|error| format!("{error:#}"));
+        if let Some(error) = &error {
+            tracing::error!(error, "the scheduled snapshot failed; retrying");
         }
-        let (mut delay, mut retry) = (INITIAL_DELAY.min(self.interval), RETRY);
-        loop {
-            tokio::time::sleep(delay).await;
-            let result = self.save_if_due(owner, clock, status, &take).await.map_err(|error| format!("{error:#}"));
-            status.send_modify(|status| status.error = result.clone().err());
-            delay = match result {
-                Ok(newest) => {
-                    retry.reset();
-                    self.interval.saturating_sub(clock.since(newest)).min(MAX_SLEEP)
-                }
-                Err(error) => {
-                    tracing::error!(error, "the scheduled snapshot failed; retrying");
-                    retry.next_delay().min(self.interval)
-                }
-            };
-        }
+        status.send_modify(|status| status.error = error);
+        Ok(self.interval.saturating_sub(clock.since(result?)).min(MAX_SLEEP))
     }
 
     /// Saves a snapshot that counts as a scheduled one, and returns its location.

@@ -68,7 +68,6 @@ use tokio_util::sync::CancellationToken;
 
 pub use config::{CertificateOrder, ClusterCidr, Config, Signer, SilentNodes};
 use context::Context;
-pub use load_balancers::parse_address_range;
 
 /// Validates a controller name.
 ///

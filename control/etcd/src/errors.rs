@@ -53,6 +53,6 @@ pub(crate) fn from_store(error: StoreError) -> Status {
         StoreError::KeyNotFound => KEY_NOT_FOUND.into(),
         StoreError::Closed => STOPPED.into(),
         StoreError::Refused(why) | StoreError::TooLarge(why) => Status::failed_precondition(why),
-        StoreError::Disk(_) => Status::internal(corten_base::chain(&error)),
+        StoreError::Disk(_) | StoreError::Unreadable { .. } => Status::internal(corten_base::chain(&error)),
     }
 }

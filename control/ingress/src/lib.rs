@@ -25,7 +25,6 @@ use std::time::Duration;
 pub use config::{AcmeConfig, Config, ExternalAccount};
 pub use controller::{Controller, Reader};
 pub use dns::DnsZones;
-pub use names::is_object_name;
 
 /// The namespace of the controller's own objects.
 const NAMESPACE: &str = "kube-system";

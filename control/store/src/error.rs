@@ -166,6 +166,19 @@ pub enum StoreError {
     /// The transaction exceeds a limit of an external etcd. The message has the remedy.
     #[error("{0}")]
     TooLarge(String),
+    /// The value of a [record](crate::Record) is not of the format that this release knows.
+    #[error(
+        "cannot read the record of {content} in the store, of which this release knows version {known} ({cause}): run \
+         the release that wrote it"
+    )]
+    Unreadable {
+        /// What the record holds.
+        content: &'static str,
+        /// The version of its declaration.
+        known: u32,
+        /// The error of the decoder.
+        cause: String,
+    },
     /// The store is shutting down.
     #[error("the store is closed")]
     Closed,

@@ -52,7 +52,12 @@ mod local;
 
 mod store;
 
+// On top of the public handle.
+mod changes;
+mod record;
+
 pub use backup::{Backup, BackupError};
+pub use changes::Changes;
 pub use command::REVOCATIONS_PREFIX;
 pub use disk::offline;
 pub use endpoint::Endpoint;
@@ -61,6 +66,7 @@ pub use keyring::Keyring;
 pub use members::{Invitation, Member, MemberStatus, Peer, PeerConfig, Role};
 pub use model::{Compare, Directory, Entry, Event, LeaseId, Op, Outcome, Revision, Txn};
 pub use options::{EtcdOptions, Location, Options};
+pub use record::{Format, Record};
 pub use snapshot::Snapshot;
 pub use store::Store;
 pub use topics::{Interest, Tagger};

@@ -49,6 +49,12 @@ impl Snapshot {
         self.keys.range(keys)
     }
 
+    /// Entries whose keys start with `prefix`, by the rest of their keys.
+    pub fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Entry)> {
+        let entries = self.prefix(prefix.as_bytes());
+        entries.filter_map(|(key, entry)| Some((str::from_utf8(&key[prefix.len()..]).ok()?, entry)))
+    }
+
     /// Entries whose keys start with `prefix`, in key order.
     pub fn prefix(&self, prefix: &[u8]) -> impl Iterator<Item = (&Bytes, &Entry)> {
         let prefix = Bytes::copy_from_slice(prefix);

@@ -74,6 +74,17 @@ impl Store {
         .boxed()
     }
 
+    /// Creates an empty store for a test.
+    #[must_use]
+    pub fn in_memory() -> Self {
+        let (role_sender, role) = watch::channel(Role::Standalone);
+        let (history, history_bytes, clock) = (Duration::from_secs(60), 1 << 20, Clock::system());
+        let options = Options { location: Location::Memory, history, history_bytes, clock: clock.clone() };
+        let memory = InMemory::start(&options, role_sender);
+        let view = Arc::clone(&memory.view);
+        Self { shared: Arc::new(Shared { view, backend: Backend::Memory(memory), role, clock }) }
+    }
+
     /// Makes an empty directory a learner of a cluster. Once opened and replicating, it catches up and becomes a voter.
     pub fn join(
         directory: Directory,

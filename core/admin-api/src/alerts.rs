@@ -1,6 +1,7 @@
 //! The documents of [`crate::routes::ALERTS`]. An [`Alert`] is also what a webhook receives.
 
 use corten_base::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The subpath to which a POST sends a test message. The response is a list of [`TargetStatus`].
@@ -22,7 +23,7 @@ pub struct Overview {
 }
 
 /// One root cause.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Alert {
     /// Equal whenever the same object has the same kind of problem.
@@ -53,7 +54,7 @@ pub struct Alert {
 }
 
 /// The state of an [`Alert`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     /// It has not lasted long enough.
@@ -68,7 +69,7 @@ pub enum State {
 }
 
 /// Selects alerts. An empty field selects all.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Matcher {
     /// An ID, a cause or an object.
@@ -97,7 +98,7 @@ pub struct SilenceRequest {
 }
 
 /// Holds alerts back.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Silence {
     /// The alerts.
     pub matcher: Matcher,

@@ -3,10 +3,11 @@
 use std::fmt;
 
 use corten_base::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A stage of a rotation.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Stage {
     /// All nodes accept both CAs.
@@ -35,7 +36,7 @@ impl fmt::Display for Stage {
 }
 
 /// A point in the sequence of a cluster's rotations. Later ones compare greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Position {
     /// The number of rotations that were started.
     pub rotation: usize,
@@ -101,4 +102,19 @@ pub struct Advance {
     pub from: Position,
     /// Whether only [`Hold::Required`] counts.
     pub force: bool,
+}
+
+/// The annotation in which a worker reports the stage that it runs with.
+pub const STAGE_ANNOTATION: &str = "corten.dev/ca-rotation";
+
+/// The state that a stage requires of the workers.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeTrust {
+    /// The CAs to trust. Their order changes in [`Stage::Renew`], so that a restart replaces the pods' tokens.
+    pub authorities: String,
+    /// Whether the worker needs certificates of the first one.
+    pub must_renew: bool,
+    /// The value of [`STAGE_ANNOTATION`].
+    pub report: String,
 }

@@ -133,3 +133,21 @@ pub enum Value {
 
 /// The body of a POST: new values by key, and `null` for the default. All of them apply, or none.
 pub type Changes = BTreeMap<String, Option<Value>>;
+
+/// An admission plugin that is off by default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OptionalPlugin {
+    /// Rejects new `externalIPs` of Services.
+    DenyServiceExternalIps,
+}
+
+impl std::str::FromStr for OptionalPlugin {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        match name {
+            "DenyServiceExternalIPs" => Ok(Self::DenyServiceExternalIps),
+            _ => Err("expected DenyServiceExternalIPs; NodeRestriction and the default plugins are always enabled"),
+        }
+    }
+}

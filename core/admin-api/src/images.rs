@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The size limit of an [`Inventory`], which is one value in the store.
@@ -13,7 +14,7 @@ pub const UNAVAILABLE: &str = "the only machines that have this image are down";
 const MAX_LISTED: usize = 10;
 
 /// The built and imported images that a node serves.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Inventory {
     /// The node's architecture; `None` if it takes no copies.
@@ -25,7 +26,7 @@ pub struct Inventory {
 }
 
 /// One name of an image on a node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HeldImage {
     /// The full name, with a tag or a digest.
@@ -107,3 +108,10 @@ pub fn describe_last_copies(node: &str, images: &BTreeMap<String, Holders>) -> O
 
 /// The machines that have an image, each with whether it is up.
 pub type Holders = BTreeMap<String, bool>;
+
+/// The names by which nodes recognize images of the cluster's registry.
+#[derive(Serialize, Deserialize)]
+pub struct RegistryNames {
+    /// `HOST:PORT` pairs.
+    pub names: Vec<String>,
+}

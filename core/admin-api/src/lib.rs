@@ -8,6 +8,7 @@ pub mod ca_rotation;
 pub mod config;
 pub mod files;
 pub mod images;
+pub mod jobs;
 pub mod members;
 pub mod problem;
 pub mod reboots;

@@ -1,6 +1,7 @@
 //! The documents of [`crate::routes::REBOOTS`].
 
 use corten_base::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The body of a POST. The response is the [`Reboots`] afterwards.
@@ -16,7 +17,7 @@ pub struct Request {
 }
 
 /// The latest series of reboots. DELETE cancels it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Reboots {
     /// The nodes that have returned.
@@ -30,7 +31,7 @@ pub struct Reboots {
 }
 
 /// The reboot of one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Turn {
     /// The node.
@@ -44,7 +45,7 @@ pub struct Turn {
 }
 
 /// A step of a [`Turn`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Step {
     /// The cluster must be able to do without the node.

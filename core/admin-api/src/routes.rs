@@ -41,6 +41,8 @@ routes! {
     IMAGE_USERS = "image-users";
     /// A stream of a node's routing table.
     INGRESS = "ingress";
+    /// The background jobs of the process that responds, with their last results.
+    JOBS = "jobs";
     /// POST gives a new server the cluster's keys.
     JOIN_SERVER = "join-server";
     /// Log search.

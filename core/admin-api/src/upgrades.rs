@@ -4,6 +4,7 @@ use std::fmt;
 
 use corten_base::Timestamp;
 use corten_release::{Artifact, Signed};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::reboots::Order;
@@ -129,7 +130,7 @@ pub struct NodeProgress {
 }
 
 /// A node's status report in an upgrade.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeReport {
     /// Its state.
@@ -141,7 +142,7 @@ pub struct NodeReport {
 }
 
 /// The state of a node in an upgrade.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum NodeState {
     /// It has not reported yet, or is downloading the release.
@@ -192,7 +193,7 @@ pub struct Task {
 }
 
 /// The end that the nodes work towards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Goal {
     /// [`NodeState::Running`].
@@ -216,7 +217,7 @@ pub enum NodeMessage {
 }
 
 /// A node's check of a release.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Check {
     /// The version that it runs.

@@ -3,6 +3,7 @@
 //!
 //! Architecture invariant: no I/O, no clock, no async. Everything here is a function of its arguments.
 
+pub mod address_range;
 pub mod apply;
 pub mod attachment;
 pub mod bootstrap_token;
@@ -18,7 +19,9 @@ pub mod local_volume;
 pub mod names;
 pub mod networks;
 pub mod node_network;
+pub mod node_state;
 pub mod openapi;
+pub mod overlay;
 pub mod patch;
 pub mod placement;
 pub mod pod_options;

@@ -67,6 +67,13 @@ fn version_rank(version: &str) -> Option<(u8, u64, u64)> {
     Some((2, numbers.parse().ok()?, 0))
 }
 
+/// Whether a name is safe in the path of a request to the API.
+#[must_use]
+pub fn is_object_name(name: &str) -> bool {
+    let is_letter = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+    name.len() <= 253 && name.starts_with(is_letter) && name.chars().all(|it| is_letter(it) || it == '-' || it == '.')
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

@@ -1,6 +1,6 @@
 //! The addresses of a Node, and the labels and annotations that tell the other nodes how to reach it.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::api::core::v1::Node;
 use crate::ip_family::IpFamily;
@@ -33,6 +33,16 @@ pub fn internal_ip(node: &Node) -> Option<IpAddr> {
 #[must_use]
 pub fn internal_ip_of(node: &Node, family: IpFamily) -> Option<IpAddr> {
     internal_ips(node).find(|address| family.contains(*address))
+}
+
+/// Returns the kubelet's endpoint in a family that is among `own_ips`, preferably that of the node IP.
+#[must_use]
+pub fn kubelet_endpoint(node: &Node, own_ips: &[IpAddr]) -> Option<SocketAddr> {
+    const DEFAULT_PORT: u16 = 10250;
+    let port = node.status.as_ref().and_then(|status| status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref());
+    let port = port.and_then(|endpoint| u16::try_from(endpoint.port).ok()).filter(|port| *port != 0);
+    let address = internal_ips(node).find(|address| own_ips.iter().any(|own| own.is_ipv4() == address.is_ipv4()))?;
+    Some(SocketAddr::new(address, port.unwrap_or(DEFAULT_PORT)))
 }
 
 /// Returns the IPv4 address at which clients outside of its network reach the node. An `ExternalIP` from a cloud

@@ -70,3 +70,12 @@ pub fn swap_separators(name: &str) -> String {
     };
     name.chars().map(other).collect()
 }
+
+/// Validates an allowed unsafe sysctl: a name, or a prefix ending in `*`. Fails if it is not namespaced.
+pub fn pattern(text: &str) -> Result<String, String> {
+    let name = dotted(text);
+    match Namespace::for_sysctl(name.trim_end_matches('*')) {
+        Some(_) => Ok(name),
+        None => Err(format!("the sysctls {text:?} are not known to be namespaced")),
+    }
+}

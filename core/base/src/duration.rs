@@ -148,6 +148,15 @@ pub fn to_text(duration: Duration) -> String {
     text
 }
 
+/// Parses the value of an option or a parameter: a Go duration such as `1m30s`.
+///
+/// # Errors
+/// If the text is not a non-negative duration.
+pub fn parse_option(text: &str) -> Result<Duration, String> {
+    let parsed = parse_lenient(text.trim()).and_then(|signed| Duration::try_from(signed).ok());
+    parsed.ok_or_else(|| format!("invalid duration {text:?}: expected a value such as 1m30s"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -222,6 +231,17 @@ mod tests {
             assert_eq!(parse(text), plain.map(Duration::from_secs), "{text}");
             assert_eq!(parse_with_days(text), with_days.map(Duration::from_secs), "{text}");
             assert_eq!(parse_lenient(text), lenient.map(SignedDuration::from_secs), "{text}");
+        }
+    }
+
+    #[test]
+    fn options_use_go_syntax() {
+        assert_eq!(parse_option("1m30s"), Ok(Duration::from_secs(90)));
+        assert_eq!(parse_option("5m0s"), Ok(Duration::from_secs(300)));
+        assert_eq!(parse_option("250ms"), Ok(Duration::from_millis(250)));
+        assert_eq!(parse_option("0"), Ok(Duration::ZERO));
+        for wrong in ["", "5", "-1s", "soon"] {
+            assert!(parse_option(wrong).is_err(), "{wrong:?}");
         }
     }
 }

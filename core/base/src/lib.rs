@@ -13,8 +13,12 @@ mod clock;
 mod connection_limiter;
 pub mod duration;
 mod error;
+#[cfg(target_os = "linux")]
+mod file_watch;
 mod keyed_mutex;
 mod lingering_body;
+#[cfg(target_os = "linux")]
+mod listen;
 mod log_stall;
 mod memory;
 pub mod metrics;
@@ -39,9 +43,13 @@ pub use clock::Clock;
 #[cfg(target_os = "linux")]
 pub use connection_limiter::{ConnectionLimiter, ConnectionSlot};
 pub use error::chain;
+#[cfg(target_os = "linux")]
+pub use file_watch::FileWatch;
 pub use jiff::Timestamp;
 pub use keyed_mutex::KeyedMutex;
 pub use lingering_body::{LingeringBody, UnreadBody};
+#[cfg(target_os = "linux")]
+pub use listen::listen;
 pub use log_stall::{MonitoredWriter, log_stuck_for};
 pub use memory::memory_limit;
 pub use program::{Program, THIS_BINARY};

@@ -41,6 +41,12 @@ impl Tasks {
         });
     }
 
+    /// Starts a task that needs no cleanup: it is dropped when the process stops.
+    pub fn spawn_until_stopped<T>(&self, name: &'static str, task: impl Future<Output = T> + Send + 'static) {
+        let task = self.cancelled().run_until_cancelled_owned(Box::pin(task));
+        self.spawn(name, async move { drop(task.await) });
+    }
+
     /// Asks all tasks to stop and waits up to `grace` for them; those still running are aborted.
     pub async fn stop(&self, grace: Duration) {
         self.cancel.cancel();

@@ -6,6 +6,7 @@
 //! - [`Writes`]: writes that a controller waits to see in its cache before it plans again.
 //! - [`Recorder`]: event recorder.
 //! - [`discover`]: the resources that the server offers.
+//! - [`Feed`]: a stream of documents from a server to a node.
 //! - [`Candidate`]: lease-based leader election.
 //! - [`Connection`] and [`Wait`]: the client and the wait loop of the commands.
 //!
@@ -18,6 +19,7 @@ mod discovery;
 mod election;
 mod error;
 mod event_code;
+mod feed;
 mod index;
 mod informer;
 mod key;
@@ -28,6 +30,7 @@ mod queue;
 mod raw;
 mod recorder;
 mod selectors;
+mod servers;
 mod shrink;
 mod store;
 #[cfg(test)]
@@ -43,6 +46,7 @@ pub use discovery::{Resource, discover};
 pub use election::Candidate;
 pub use error::{RequestError, error_message, printable, status_code};
 pub use event_code::EventCode;
+pub use feed::{Feed, FeedError};
 pub use index::{Index, Selecting};
 pub use informer::{Informer, Informers};
 pub use key::{Key, Kind};
@@ -52,6 +56,7 @@ pub use queries::PODS_BY_NODE;
 pub use queue::{Next, Queue, queue_metrics, run_controller};
 pub use raw::{Events, events, metadata_events, namespaced_events, partial_events};
 pub use recorder::{Recorder, reference};
+pub use servers::{api_servers, server_address};
 pub use shrink::shrink_if_sparse;
 pub use wait::{Check, Wait};
 pub use writes::Writes;

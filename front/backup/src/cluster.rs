@@ -24,7 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::OnceCell;
 
 use crate::json::{name, namespace};
-use crate::views::{Discovery, Failure, List, Object};
+use crate::views::{Discovery, List, Object};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -30,6 +30,7 @@ mod explain_scheduling;
 mod failover;
 pub mod health;
 mod history;
+pub mod jobs;
 pub mod kubeconfig;
 pub mod last_copies;
 mod login;

@@ -28,6 +28,9 @@ pub struct Arguments {
     /// Another cluster.
     #[command(flatten)]
     pub remote: Remote,
+    /// List the background jobs of one node instead, with their last results
+    #[arg(long)]
+    pub jobs: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Output,

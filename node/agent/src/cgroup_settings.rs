@@ -4,6 +4,7 @@
 use corten_api::api::core::v1::{Container, Pod};
 use corten_api::quantity::Quantity;
 
+use crate::memory_qos;
 use crate::node_info::NodeInfo;
 use crate::ports::Resources;
 use crate::resources::{self, HUGE_PAGES, amount, requested};
@@ -17,13 +18,17 @@ pub(crate) fn new_container(pod: &Pod, container: &Container, node: &NodeInfo) -
 
 /// Returns a container's cgroup limits with memory QoS applied.
 pub(crate) fn container_with_qos(pod: &Pod, container: &Container, node: &NodeInfo) -> Resources {
-    node.memory_qos.apply(resources::container(container), pod, container, node.allocatable.memory_bytes)
+    memory_qos::apply(node.memory_qos, resources::container(container), pod, container, node.allocatable.memory_bytes)
 }
 
 /// Returns the cgroup settings of a new pod, including the immutable ones.
 pub(crate) fn new_pod(pod: &Pod, node: &NodeInfo) -> Resources {
     let huge_pages = huge_pages(node, |name| requested(pod, name));
-    Resources { pids_limit: node.pod_max_pids, huge_pages, ..node.memory_qos.apply_to_pod(resources::pod(pod), pod) }
+    Resources {
+        pids_limit: node.pod_max_pids,
+        huge_pages,
+        ..memory_qos::apply_to_pod(node.memory_qos, resources::pod(pod), pod)
+    }
 }
 
 /// Returns a limit for each huge page size that the node has; sizes not requested are limited to 0.

@@ -9,11 +9,11 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Pod, Service};
 use corten_base::{Clock, Random};
 use corten_client::Informer;
+use corten_node_settings::{CpuPolicy, NodeSettings, Reserved, Threshold};
 use serde_json::{Value, json};
 
 use crate::machine::Machine;
 use crate::ports::{Builder, DockerSocket, Images, Network, Runtime};
-use crate::settings::{CpuPolicy, NodeSettings, Reserved, Threshold};
 
 /// The agent's identity, directories, settings and port implementations.
 pub struct Config {
@@ -66,7 +66,7 @@ pub struct Config {
     pub node: NodeSettings,
     /// Port of the node's HTTPS server; 10250.
     pub port: u16,
-    /// Allowed unsafe sysctls, each validated by [`crate::sysctl_pattern`].
+    /// Allowed unsafe sysctls, each validated by [`corten_api::sysctl::pattern`].
     pub unsafe_sysctls: Vec<String>,
     /// Labels of the node beyond the well-known ones.
     pub labels: BTreeMap<String, String>,

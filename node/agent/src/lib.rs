@@ -15,7 +15,6 @@ mod allocation_error;
 mod api_pod;
 mod beneath;
 mod checkpoint;
-mod cpu_set;
 mod dir_watch;
 pub mod ports;
 mod signals;
@@ -34,7 +33,7 @@ mod sysctls;
 mod memory_qos;
 
 // Configuration.
-pub mod settings;
+pub mod reservations;
 
 mod config;
 
@@ -93,7 +92,6 @@ pub use pods::pull_records::pulled_images;
 pub use serve::spdy::client::remote_session;
 pub use serve::{ExtraMetrics, ListDockerContainers, RedeemToken, SHARED_IMAGES_PATH, StartTransfer};
 pub use stats::disk::disk_usage;
-pub use sysctls::sysctl_pattern;
 pub use warnings::Warning;
 
 use cpus::CpuManager;
@@ -165,7 +163,8 @@ impl Agent {
             let informers = Informers::new(config.client.clone(), cancel.clone());
             let recorder = Recorder::new(config.client.clone(), "kubelet", Some(name.clone()));
             let machine = config.machine.clone();
-            let node = Arc::new(NodeInfo::new(config, config.node.allocatable(&machine), machine.memory));
+            let node =
+                Arc::new(NodeInfo::new(config, reservations::allocatable(&config.node, &machine), machine.memory));
             let devices = DeviceManager::new(config.plugins, &config.data_dir, config.clock.clone());
             let cpus = Arc::new(CpuManager::new(&config.node, &machine.processors, &config.data_dir));
             let (clock, random) = (config.clock.clone(), config.random.clone());

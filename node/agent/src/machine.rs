@@ -5,8 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use corten_api::quantity::Quantity;
-
-use crate::cpu_set::CpuSet;
+use corten_node_settings::CpuSet;
 
 /// Hardware and OS information that the node publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 //! Source: KEP-2570 as of Kubernetes v1.37, where it is also off by default.
 
 use corten_api::api::core::v1::{Container, Pod};
+use corten_node_settings::MemoryQos;
 
 use crate::machine::Machine;
 use crate::ports::Resources;
@@ -11,47 +12,42 @@ use crate::resources::{amounts_of, qos, requested};
 /// Memory sizes are rounded down to whole pages.
 const PAGE: i64 = 4096;
 
-/// Memory QoS settings.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct MemoryQos {
-    /// Throttling factor from 0 to 1: where `memory.high` lies between request and limit. `None` disables throttling.
-    pub throttling: Option<f64>,
-    /// Whether requested memory is protected from reclaim.
-    pub reserve: bool,
+/// Returns the settings that the machine supports. On cgroup v1, runtimes reject containers with v2-only settings.
+pub(crate) fn supported_by(settings: MemoryQos, machine: &Machine) -> MemoryQos {
+    if machine.unified_cgroups { settings } else { MemoryQos::default() }
 }
 
-impl MemoryQos {
-    /// Returns the settings that the machine supports. On cgroup v1, runtimes reject containers with v2-only settings.
-    pub(crate) fn supported_by(self, machine: &Machine) -> Self {
-        if machine.unified_cgroups { self } else { Self::default() }
-    }
+/// Adds memory QoS to a container's resources. A missing memory limit defaults to `allocatable` bytes.
+pub(crate) fn apply(
+    settings: MemoryQos,
+    limits: Resources,
+    pod: &Pod,
+    container: &Container,
+    allocatable: i64,
+) -> Resources {
+    let (request, limit) = amounts_of(container, "memory");
+    let (request, limit) = (request.units(), limit.units());
+    let high = settings.throttling.map(|factor| {
+        let max = if limit == 0 { allocatable } else { limit };
+        let above = (max - request).max(0) as f64 * factor;
+        let high = (request + above as i64) / PAGE * PAGE;
+        // Also set for unthrottled containers, to clear a value from before a resize.
+        if high > request { high } else { -1 }
+    });
+    Resources { memory_high: high, ..protect(settings, limits, pod, request) }
+}
 
-    /// Adds memory QoS to a container's resources. A missing memory limit defaults to `allocatable` bytes.
-    pub(crate) fn apply(self, limits: Resources, pod: &Pod, container: &Container, allocatable: i64) -> Resources {
-        let (request, limit) = amounts_of(container, "memory");
-        let (request, limit) = (request.units(), limit.units());
-        let high = self.throttling.map(|factor| {
-            let max = if limit == 0 { allocatable } else { limit };
-            let above = (max - request).max(0) as f64 * factor;
-            let high = (request + above as i64) / PAGE * PAGE;
-            // Also set for unthrottled containers, to clear a value from before a resize.
-            if high > request { high } else { -1 }
-        });
-        Resources { memory_high: high, ..self.protect(limits, pod, request) }
-    }
+/// Adds memory QoS to a pod's resources.
+pub(crate) fn apply_to_pod(settings: MemoryQos, limits: Resources, pod: &Pod) -> Resources {
+    protect(settings, limits, pod, requested(pod, "memory").units())
+}
 
-    /// Adds memory QoS to a pod's resources.
-    pub(crate) fn apply_to_pod(self, limits: Resources, pod: &Pod) -> Resources {
-        self.protect(limits, pod, requested(pod, "memory").units())
-    }
-
-    fn protect(self, limits: Resources, pod: &Pod, request: i64) -> Resources {
-        match qos(pod) {
-            _ if !self.reserve => limits,
-            "Guaranteed" => Resources { memory_min: Some(request), ..limits },
-            "Burstable" => Resources { memory_low: Some(request), ..limits },
-            _ => limits,
-        }
+fn protect(settings: MemoryQos, limits: Resources, pod: &Pod, request: i64) -> Resources {
+    match qos(pod) {
+        _ if !settings.reserve => limits,
+        "Guaranteed" => Resources { memory_min: Some(request), ..limits },
+        "Burstable" => Resources { memory_low: Some(request), ..limits },
+        _ => limits,
     }
 }
 
@@ -70,8 +66,8 @@ mod tests {
         let pod = testing::pod(json!({"spec": {"containers": [container]}}));
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
         let mib = |bytes: Option<i64>| Some(bytes?.div_euclid(MIB));
-        let resources = qos.apply(Resources::default(), &pod, container, 1000 * MIB);
-        let whole = qos.apply_to_pod(Resources::default(), &pod);
+        let resources = apply(qos, Resources::default(), &pod, container, 1000 * MIB);
+        let whole = apply_to_pod(qos, Resources::default(), &pod);
         [resources, whole].map(|resources| [resources.memory_high, resources.memory_min, resources.memory_low].map(mib))
     }
 
@@ -84,7 +80,7 @@ mod tests {
     #[test]
     fn disabled_on_cgroup_v1() {
         let qos = MemoryQos { throttling: Some(0.9), reserve: true };
-        let on = |unified_cgroups| qos.supported_by(&Machine { unified_cgroups, ..Machine::default() });
+        let on = |unified_cgroups| supported_by(qos, &Machine { unified_cgroups, ..Machine::default() });
         assert_eq!([on(false), on(true)], [MemoryQos::default(), qos]);
     }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::allocatable::Allocatable;
 use crate::config::Config;
-use crate::memory_qos::MemoryQos;
+use corten_node_settings::MemoryQos;
 
 /// The node properties needed to prepare containers.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ impl NodeInfo {
             ips: config.node_ips(),
             allocatable,
             memory_capacity,
-            memory_qos: config.node.memory_qos.supported_by(&config.machine),
+            memory_qos: crate::memory_qos::supported_by(config.node.memory_qos, &config.machine),
             pod_max_pids: config.node.pod_max_pids,
             cluster_dns: config.cluster_dns.clone(),
             cluster_domain: config.cluster_domain.clone(),

@@ -6,15 +6,6 @@ use corten_api::api::core::v1::Pod;
 use corten_api::pod_options::PodOptions;
 use corten_api::sysctl::{Namespace, SAFE, dotted, swap_separators};
 
-/// Validates an allowed unsafe sysctl: a name, or a prefix ending in `*`. Fails if it is not namespaced.
-pub fn sysctl_pattern(text: &str) -> Result<String, String> {
-    let name = dotted(text);
-    match Namespace::for_sysctl(name.trim_end_matches('*')) {
-        Some(_) => Ok(name),
-        None => Err(format!("the sysctls {text:?} are not known to be namespaced")),
-    }
-}
-
 /// Describes the first forbidden sysctl of a pod. `allowed_unsafe` are the patterns allowed in addition to the safe set.
 pub(crate) fn violation(pod: &Pod, allowed_unsafe: &[String]) -> Option<String> {
     let spec = pod.spec.as_ref()?;
@@ -64,7 +55,7 @@ mod tests {
     #[test]
     fn unsafe_sysctls_are_rejected_unless_allowed() {
         let allowed_unsafe =
-            ["kernel.msg*", "net/core/somaxconn"].map(|text| sysctl_pattern(text).expect("namespaced"));
+            ["kernel.msg*", "net/core/somaxconn"].map(|text| corten_api::sysctl::pattern(text).expect("namespaced"));
         for (name, shared, expected) in [
             ("net.ipv4.tcp_syncookies", "hostPID", None),
             ("net/ipv4/tcp_syncookies", "hostPID", None),
@@ -89,9 +80,9 @@ mod tests {
 
     #[test]
     fn only_namespaced_sysctls_can_be_allowed() {
-        assert_eq!(sysctl_pattern("net/ipv4/conf/eth0.1/*"), Ok("net.ipv4.conf.eth0/1.*".to_owned()));
+        assert_eq!(corten_api::sysctl::pattern("net/ipv4/conf/eth0.1/*"), Ok("net.ipv4.conf.eth0/1.*".to_owned()));
         for name in ["vm.swappiness", "kernel.*", "*", "kernel.semaphore"] {
-            assert!(sysctl_pattern(name).is_err(), "{name}");
+            assert!(corten_api::sysctl::pattern(name).is_err(), "{name}");
         }
     }
 

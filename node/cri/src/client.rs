@@ -1,6 +1,6 @@
 //! gRPC client of a CRI runtime.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use corten_agent::ports::PortError;
@@ -13,18 +13,6 @@ use corten_grpc::tonic::{Code, Response, Status};
 const CALL_TIMEOUT: Duration = Duration::from_secs(240);
 /// Maximum response size in bytes, as upstream.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;
-
-/// Parses an endpoint, either `unix:///run/containerd/containerd.sock` or a plain path, into a socket path.
-///
-/// # Errors
-/// If it has neither form.
-pub fn parse_endpoint(endpoint: &str) -> Result<PathBuf, String> {
-    let path = Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
-    if path.is_absolute() && path.file_name().is_some() {
-        return Ok(path.to_owned());
-    }
-    Err("expected a Unix socket, such as unix:///run/containerd/containerd.sock".to_owned())
-}
 
 /// Clients of the runtime service and the image service.
 #[derive(Clone)]
@@ -87,18 +75,4 @@ pub(crate) fn to_port_error(reason: &'static str, status: &Status) -> PortError 
         _ => status.message().to_owned(),
     };
     PortError { reason, message }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn endpoints_are_sockets() {
-        let path = Ok(PathBuf::from("/run/a.sock"));
-        assert_eq!([parse_endpoint("unix:///run/a.sock"), parse_endpoint("/run/a.sock")], [path.clone(), path]);
-        for wrong in ["", "unix://", "unix://a.sock", "tcp://127.0.0.1:1", "a.sock", "/"] {
-            assert!(parse_endpoint(wrong).is_err(), "{wrong:?}");
-        }
-    }
 }

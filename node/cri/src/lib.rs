@@ -45,7 +45,6 @@ use corten_grpc::cri::{
 };
 use tokio::net::UnixStream;
 
-pub use client::parse_endpoint;
 pub use config::Config;
 pub use machine::Machine;
 pub use sandboxes::{purge, running_pods};

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use corten_agent::settings::{CpuPolicy, NodeSettings};
 use corten_agent::{Agent, Config, Manifests, Processor, ShutdownGracePeriod, Versions};
 use corten_api::api::core::v1::Service;
 use corten_base::{Clock, Random};
 use corten_client::{Client, Informer, Informers};
+use corten_node_settings::{CpuPolicy, NodeSettings};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};

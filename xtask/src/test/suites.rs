@@ -46,8 +46,10 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "upgrade",
         paths: &[
-            "bin/config",
             "bin/host",
+            "control/config",
+            "control/options",
+            "control/server",
             "control/store",
             "core/admin-api",
             "front/backup",
@@ -65,16 +67,27 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "ha",
         paths: &[
-            "bin/config",
             "bin/roles",
             "control/backup",
+            "control/ca-rotation",
+            "control/config",
             "control/etcd",
+            "control/images",
+            "control/maintenance",
+            "control/members",
+            "control/options",
             "control/registry",
+            "control/server",
+            "control/snapshots",
             "control/store",
+            "core/jobs",
             "core/pki",
             "core/release",
             "core/revocation",
             "front/backup",
+            "node/image-service",
+            "node/maintenance",
+            "node/options",
             "node/transfer",
             "node/upgrade",
             "node/volume",
@@ -111,6 +124,8 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "docker",
         paths: &[
+            "control/builds",
+            "control/images",
             "control/registry",
             "core/build-api",
             "examples",
@@ -156,8 +171,8 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "monitoring",
         paths: &[
-            "bin/roles/src/health",
             "control/alerts",
+            "control/health",
             "control/journal",
             "control/why",
             "core/log-query",
@@ -255,6 +270,7 @@ pub(super) const SUITES: &[Suite] = &[
             "node/image",
             "node/replication",
             "node/runtime",
+            "node/settings",
             "node/shim",
             "node/spec",
             "node/streams",

@@ -7,6 +7,7 @@ use std::path::Path;
 use corten_base::mountinfo::{self, Mount};
 use corten_base::{Clock, Timestamp};
 use corten_config::Settings;
+use corten_roles::options::Engines;
 use ipnet::{IpNet, Ipv4Net};
 use rustix::fs::StatVfsMountFlags;
 use rustix::mount::{FsOpenFlags, fsopen};

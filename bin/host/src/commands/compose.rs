@@ -10,8 +10,9 @@ use corten_cli::connection::ClusterOptions;
 use corten_client::Api;
 use corten_common::compose::{self, Command, ExternalRegistries, build_options, with_login};
 use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage};
-use corten_config::{Settings, registries};
+use corten_config::Settings;
 use corten_image::{ImageRef, ImageStore, Origin, PullOptions};
+use corten_roles::options::registries;
 use kube::api::ListParams;
 use serde_json::Value;
 

@@ -14,9 +14,11 @@ use corten_cli::{DataDir, Output, control, format_size};
 use corten_config::cluster::REGISTRIES;
 use corten_config::options::file;
 use corten_config::paths::images_dir;
-use corten_config::{Settings, formats, registries};
+use corten_config::{Settings, formats};
 use corten_image::{ImageRef, ImageStore, ImageUsers, Progress, PullOptions, Registries, Removed};
-use corten_roles::image_users;
+use corten_image_service::queries;
+use corten_roles::options::Engines;
+use corten_roles::options::registries;
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -236,7 +238,7 @@ fn workloads(data_dir: &Path, store: &ImageStore) -> anyhow::Result<ImageUsers> 
     let Some(settings) = Settings::load(data_dir)? else { return Ok(ImageUsers::new()) };
     ensure!(crate::instance::find(&settings.paths.run_dir)?.is_some(), "the cluster is not running");
     let images: Vec<_> = store.catalog().image_keys()?.into_values().filter(|image| image.is_local).collect();
-    control::query(&settings.paths.run_dir, async |it| Ok(image_users::find(&it.client, &images).await?))
+    control::query(&settings.paths.run_dir, async |it| Ok(queries::users(&it.client, &images).await?))
 }
 
 fn used_images(data_dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {

@@ -2,10 +2,11 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use corten_cli::health::Health;
 use corten_cli::status::{Arguments, Status};
-use corten_cli::{ClusterDirs, Output, control};
+use corten_cli::{ClusterDirs, Output, control, jobs};
+use corten_client::Connection;
 use corten_config::Settings;
 use serde::Serialize;
 
@@ -24,6 +25,9 @@ struct Report {
 }
 
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    if arguments.jobs {
+        return show_jobs(arguments).map(|()| ExitCode::SUCCESS);
+    }
     let report = match arguments.remote.is_given() {
         true => Report { status: arguments.remote.run(Status::fetch_remote)?, ..Report::default() },
         false => local(&arguments.dirs)?,
@@ -38,6 +42,16 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(if status.running { ExitCode::SUCCESS } else { ExitCode::from(NOT_RUNNING) })
+}
+
+fn show_jobs(arguments: &Arguments) -> anyhow::Result<()> {
+    let show = async |connection: &Connection| jobs::show(connection, arguments.output).await;
+    if arguments.remote.is_given() {
+        return arguments.remote.run(show);
+    }
+    let (_, run_dir) = machine::directories(&arguments.dirs)?;
+    ensure!(instance::find(&run_dir)?.is_some(), "no cluster runs here: `corten up` starts one");
+    control::query(&run_dir, show)
 }
 
 fn local(dirs: &ClusterDirs) -> anyhow::Result<Report> {

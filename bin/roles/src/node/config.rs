@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_agent::settings::NodeSettings;
 use corten_agent::{Manifests, ShutdownGracePeriod, log_root};
 use corten_base::{Clock, Random};
 use corten_client::Informers;
@@ -12,18 +11,17 @@ use corten_config::identity::Identity;
 use corten_config::network::{DOMAIN, split_cidr};
 use corten_config::options::ShutdownGrace;
 use corten_config::paths::Paths;
-use corten_config::{Configuration, Options, registries};
-use corten_image::Registries;
+use corten_config::{Configuration, LiveConfig, Options};
+use corten_image_service::LoadRegistries;
+use corten_jobs::Jobs;
 use corten_network::Server;
+use corten_node_settings::NodeSettings;
 use corten_pki::NodePki;
 use corten_runtime::EngineConfig;
 use corten_store::Endpoint;
 
 use super::resolver::{HOST_RESOLV_CONF, network_processes};
-use crate::LiveConfig;
-
-/// Loads the registry configuration.
-pub(super) type LoadRegistries = dyn Fn() -> corten_image::Result<Registries> + Send + Sync;
+use crate::options::{log_limits, registries};
 
 /// Configuration of a node.
 pub struct NodeConfig {
@@ -34,13 +32,14 @@ pub struct NodeConfig {
     pub(super) settings: NodeSettings,
     pub(super) clock: Clock,
     pub(super) random: Random,
+    pub(super) jobs: Jobs,
 }
 
 impl NodeConfig {
     /// Derives it from the options with which the process started.
-    pub fn new(live: LiveConfig, clock: Clock, random: Random) -> anyhow::Result<Self> {
+    pub fn new(live: LiveConfig, clock: Clock, random: Random, jobs: Jobs) -> anyhow::Result<Self> {
         let (network, settings) = (network(live.started()), live.started().options.node_settings()?);
-        Ok(Self { live, network, settings, clock, random })
+        Ok(Self { live, network, settings, clock, random, jobs })
     }
 
     pub(super) fn options(&self) -> &Options {
@@ -56,7 +55,7 @@ impl NodeConfig {
     }
 
     pub(super) fn transfer_layout(&self) -> anyhow::Result<corten_transfer::Layout> {
-        crate::transfer_layout(&self.live.started().settings, self.options())
+        crate::transfer::transfer_layout(&self.live.started().settings, self.options())
     }
 
     pub(super) fn manifests(&self) -> Manifests {
@@ -75,7 +74,7 @@ impl NodeConfig {
 
     /// Returns an engine of the built-in runtime, with the limits of its logs.
     pub(super) fn engine(&self, engine: fn(&Paths) -> EngineConfig) -> EngineConfig {
-        EngineConfig { logs: self.options().log_limits(), ..engine(self.paths()) }
+        EngineConfig { logs: log_limits(self.options()), ..engine(self.paths()) }
     }
 
     /// Returns the function that is called before every pull, so that changes apply without a restart.
@@ -86,7 +85,7 @@ impl NodeConfig {
 
     /// Returns the connection to an external runtime, if one is used.
     pub(super) fn external_runtime(&self) -> anyhow::Result<Option<corten_cri::Config>> {
-        let (paths, logs) = (self.paths(), self.options().log_limits());
+        let (paths, logs) = (self.paths(), log_limits(self.options()));
         let Some(external) = paths.external_runtime.clone() else { return Ok(None) };
         Ok(Some(corten_cri::Config {
             runtime: external.socket,

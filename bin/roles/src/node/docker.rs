@@ -12,11 +12,12 @@ use corten_client::Informers;
 use corten_config::paths::Paths;
 use corten_docker::{BuildPod, Config, Confinement, LocalPods, Server};
 use corten_image::{DiskReserve, ImageStore};
+use corten_image_service::ClusterImages;
 use corten_network::Network;
 use tokio::sync::SetOnce;
 
 use super::NodeConfig;
-use super::ports::ClusterImages;
+use crate::options::Engines;
 use crate::sockets;
 
 /// Serves the Docker socket. Pods do not depend on it, so a failure is only logged.

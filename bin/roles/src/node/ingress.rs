@@ -46,7 +46,7 @@ pub(super) fn start(
         nodes.iter().flat_map(UnreachableNode::ranges).map(to_net).collect()
     });
     let (supervisor, run) = Supervisor::new(config, client, informers);
-    tasks.spawn("ingress", tasks.cancelled().run_until_cancelled_owned(run).map(drop));
+    tasks.spawn_until_stopped("ingress", run);
     agent.set_ingress_proxy(Box::new(Proxy(supervisor.clone())));
     let measured = supervisor.clone();
     agent.set_extra_metrics(Box::new(move || {

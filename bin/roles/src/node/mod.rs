@@ -2,12 +2,9 @@
 
 mod config;
 mod docker;
-mod image_holder;
 mod ingress;
-pub(crate) mod peers;
 mod ports;
-pub(crate) mod resolver;
-pub(crate) mod servers;
+mod resolver;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,16 +18,17 @@ use corten_api::pod_options;
 use corten_base::{Tasks, chain};
 use corten_client::{Informers, keep_node_annotations};
 use corten_cri::{CriSandboxDeps, CriSandboxes, StreamTokens};
+use corten_image_service::{ClusterImages, Peers, holder};
 use corten_network::{Network, UnreachableNode};
 use corten_runtime::Engine;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::options::Engines;
 use crate::sockets;
 pub use config::{NodeConfig, NodeConnection};
-use peers::Peers;
 use ports::Containers;
 
 /// A node whose container runtime and network are being opened in the background. That needs no control plane.
@@ -64,8 +62,10 @@ impl OpeningNode {
             let NodeConnection { url, client, informers, pki, recreate_node, lineage, revocations } = connection;
             let config = &*self.config;
             let mut containers = join(self.containers).await.context("cannot start the container runtime")?;
-            let cluster =
-                containers.use_cluster_registry(&url, client.clone(), &informers, config.network.node_ip, &pki)?;
+            let (local, builtin) = (Arc::clone(&containers.images), containers.builtin_images.as_deref());
+            let cluster = ClusterImages::new(local, builtin, &url, client.clone(), &informers, config.node().ip, &pki)?;
+            let cluster = Arc::new(cluster);
+            containers.images = Arc::clone(&cluster) as _;
             let network = join(self.network).await.context("cannot set up the node's network")?;
             network.expect_run();
             network.use_lineage(lineage);
@@ -76,10 +76,15 @@ impl OpeningNode {
             }
             if let Some(images) = containers.builtin_images.as_ref().filter(|_| !config.options().disable_image_sharing)
             {
-                images.share_with(Peers::new(config.node(), informers.get(), pki.peer_tls()?));
+                images.share_with(Peers::new(
+                    config.node().name.clone(),
+                    config.node().ips(),
+                    informers.get(),
+                    pki.peer_tls()?,
+                ));
             }
             if let Some(images) = &containers.builtin_images {
-                image_holder::start(Arc::clone(images), Arc::clone(&cluster), client.clone(), tasks);
+                holder::start(Arc::clone(images), Arc::clone(&cluster), client.clone(), &config.jobs, tasks);
             }
             let pods = Arc::new(docker::Pods::default());
             let docker = containers.builtin_images.as_ref().and_then(|images| {
@@ -283,7 +288,7 @@ fn publish_network_state(
 ) {
     let (name, nodes, annotations) = (config.network.node_name.clone(), informers.get(), network.annotations());
     let publish = async move { keep_node_annotations(&client, nodes, &name, annotations).await };
-    tasks.spawn("network-state", tasks.cancelled().run_until_cancelled_owned(publish).map(drop));
+    tasks.spawn_until_stopped("network-state", publish);
 }
 
 /// Passes each verdict of the network's failure detection on to a component, in that component's terms.
@@ -296,9 +301,8 @@ pub(crate) fn forward_unreachable<T: Send + Sync + 'static>(
 ) {
     let mut nodes = network.unreachable_nodes();
     nodes.mark_changed();
-    let cancel = tasks.cancelled();
-    tasks.spawn(name, async move {
-        while let Some(Ok(())) = cancel.run_until_cancelled(nodes.changed()).await {
+    tasks.spawn_until_stopped(name, async move {
+        while nodes.changed().await.is_ok() {
             to.send_replace(convert(&nodes.borrow_and_update()));
         }
     });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::{ResolvConf, blocking};
+use corten_base::{ResolvConf, THIS_BINARY, blocking};
 use corten_network::{DNS_PROGRAM, Network, Processes};
 use corten_runtime::Executable;
 
@@ -14,14 +14,13 @@ use corten_runtime::Executable;
 pub(super) const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The upstream name servers of systemd-resolved.
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
-const THIS_PROGRAM: &str = "/proc/self/exe";
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Configures the DNS server and userspace WireGuard to run from the current executable, even if an upgrade has replaced the file.
 pub(super) fn network_processes(run_dir: &Path, cgroup_root: &Path) -> Processes {
     let root = cgroup_root.to_owned();
     Processes {
-        program: PathBuf::from(THIS_PROGRAM),
+        program: PathBuf::from(THIS_BINARY),
         run_dir: run_dir.to_owned(),
         move_to_cgroup: Arc::new(move |pid| corten_runtime::move_to_auxiliary_cgroup(&root, pid)),
     }
@@ -30,7 +29,7 @@ pub(super) fn network_processes(run_dir: &Path, cgroup_root: &Path) -> Processes
 /// Moves the DNS server to an in-memory copy of this binary. Otherwise `cp` onto the binary of a stopped corten would
 /// fail with "Text file busy". The next start frees the copy.
 pub(crate) async fn release_binary(network: &Network) -> anyhow::Result<()> {
-    let copy = blocking(|| Executable::new(DNS_PROGRAM.name, fs::File::open(THIS_PROGRAM)?)).await??;
+    let copy = blocking(|| Executable::new(DNS_PROGRAM.name, fs::File::open(THIS_BINARY)?)).await??;
     let program = copy.path();
     Ok(tokio::time::timeout(HANDOVER_TIMEOUT, network.run_dns_from(program)).await??)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use corten_admin_api::alerts::{Alert, State};
 use corten_base::Timestamp;
 use corten_why::{Cause, Report};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Scope;
@@ -31,7 +32,7 @@ const MAX_MACHINES: usize = 60;
 const MAX_AFFECTED: usize = 8;
 
 /// The alerts, and the state of their deliveries. Later releases only add fields.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Ledger {
     /// Oldest first.
@@ -51,7 +52,7 @@ struct Latest {
     omitted: usize,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Entry {
     alert: Alert,

@@ -32,6 +32,7 @@ mod tolerations;
 pub(crate) mod topology_labels;
 mod volume_resize;
 
+pub use corten_admin_api::config::OptionalPlugin;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_store::Snapshot;
@@ -66,24 +67,6 @@ static PLUGINS: &[&dyn Plugin] = &[
     &legacy_tokens::LegacyTokens,
     &images::ImageIsolation,
 ];
-
-/// An admission plugin that is off by default.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OptionalPlugin {
-    /// Rejects new `externalIPs` of Services.
-    DenyServiceExternalIps,
-}
-
-impl std::str::FromStr for OptionalPlugin {
-    type Err = &'static str;
-
-    fn from_str(name: &str) -> Result<Self, Self::Err> {
-        match name {
-            "DenyServiceExternalIPs" => Ok(Self::DenyServiceExternalIps),
-            _ => Err("expected DenyServiceExternalIPs; NodeRestriction and the default plugins are always enabled"),
-        }
-    }
-}
 
 /// Whether built-in plugins mutate this kind. They receive it with its defaults.
 pub(crate) fn needs_defaults(names: &Names) -> bool {

@@ -11,6 +11,7 @@ use corten_api::status::Status;
 use futures::future::{BoxFuture, FutureExt};
 use http::Method;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::http::request::Request;
@@ -38,6 +39,17 @@ impl RouteRequest {
     #[must_use]
     pub fn respond(&self, document: &Value) -> Response {
         response::plain(document)
+    }
+
+    /// Decodes the body.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, Status> {
+        serde_json::from_slice(&self.body).map_err(|error| Status::bad_request(error.to_string()))
+    }
+
+    /// Returns the name of the node that has sent the request. Any other user is refused with this message.
+    pub fn node(&self, refusal: &str) -> Result<&str, Status> {
+        let name = self.user.name.strip_prefix("system:node:").filter(|_| self.user.is_in("system:nodes"));
+        name.ok_or_else(|| Status::failure(403, "Forbidden", refusal))
     }
 }
 

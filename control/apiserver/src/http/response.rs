@@ -15,7 +15,7 @@ use serde_json::Value;
 pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// An HTTP response.
-pub(crate) type Response = http::Response<Body>;
+pub type Response = http::Response<Body>;
 
 /// Response extension that marks the body as one JSON object, which may be transcoded.
 #[derive(Clone, Copy, Debug)]

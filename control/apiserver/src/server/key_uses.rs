@@ -7,6 +7,7 @@ use corten_pki::{API_SERVER_USER, ClusterCa, KeyPhase, Pki};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -19,7 +20,7 @@ const MAX_PENDING: usize = 2048;
 const MAX_USER_BYTES: usize = 128;
 
 /// A client whose credential depends on the cluster's keys.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "type", rename_all = "camelCase")]
 #[expect(missing_docs, reason = "the names of the fields suffice")]
 pub enum KeyUser {

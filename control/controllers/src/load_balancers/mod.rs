@@ -28,7 +28,6 @@ use self::plan::{
     Outcome, Plan, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_targets, plan,
     pod_ports,
 };
-pub use self::pool::parse_address_range;
 use crate::context::{Context, Error, ignore_not_found};
 use crate::managed_slices::SERVICE_NAME;
 use crate::statuses;

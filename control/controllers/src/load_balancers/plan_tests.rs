@@ -1,9 +1,10 @@
 //! Table tests of address assignment.
 
+use corten_api::address_range::parse_address_range;
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};
 
-use super::super::pool::{self, parse_address_range};
+use super::super::pool;
 use super::*;
 
 fn node(number: u8, change: Value) -> Value {
@@ -326,28 +327,6 @@ fn services_can_swap_pool_addresses() {
             a/b 192.0.2.1
         "#]],
     );
-}
-
-#[test]
-fn address_ranges_are_parsed() {
-    let inputs = "192.0.2.7| 192.0.2.240 - 192.0.2.250|192.0.2.128/28|192.0.2.9/32||192.0.2.240-250|\
-        192.0.2.9-192.0.2.1|192.0.2.130/28|192.0.2.0/33|fd00::1|0.0.0.0/0|126.0.0.1-128.0.0.1|224.0.0.5";
-    let lines: String = inputs.split('|').map(|text| format!("{:?}\n", parse_address_range(text))).collect();
-    expect![[r#"
-        Ok(192.0.2.7..=192.0.2.7)
-        Ok(192.0.2.240..=192.0.2.250)
-        Ok(192.0.2.128..=192.0.2.143)
-        Ok(192.0.2.9..=192.0.2.9)
-        Err("\"\" is not an IPv4 address; use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
-        Err("\"250\" is not an IPv4 address; use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
-        Err("192.0.2.9 comes after 192.0.2.1; use 192.0.2.1-192.0.2.9")
-        Err("192.0.2.130/28 does not start at its network address; use 192.0.2.128/28 or FIRST-LAST")
-        Err("\"192.0.2.0/33\" is not an IPv4 CIDR; use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
-        Err("\"fd00::1\" is not an IPv4 address; use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
-        Err("0.0.0.0/0 contains unspecified addresses; use free addresses of the nodes' network")
-        Err("126.0.0.1-128.0.0.1 contains loopback addresses; use free addresses of the nodes' network")
-        Err("224.0.0.5 contains multicast or reserved addresses; use free addresses of the nodes' network")
-    "#]].assert_eq(&lines);
 }
 
 #[test]

@@ -9,48 +9,9 @@ use std::ops::RangeInclusive;
 use corten_api::api::core::v1::{Node, Service};
 use corten_api::ip_family::IpFamily;
 use corten_client::Key;
-use ipnet::Ipv4Net;
 use kube::ResourceExt;
 
 use super::plan::{Outcome, PendingReason, View, ingress_ips, oldest_first, requested_ip};
-
-/// Blocks that cannot be announced on a link.
-const SPECIAL_BLOCKS: [(&str, Ipv4Addr, Ipv4Addr); 4] = [
-    ("unspecified", Ipv4Addr::new(0, 0, 0, 0), Ipv4Addr::new(0, 255, 255, 255)),
-    ("loopback", Ipv4Addr::new(127, 0, 0, 0), Ipv4Addr::new(127, 255, 255, 255)),
-    ("link-local", Ipv4Addr::new(169, 254, 0, 0), Ipv4Addr::new(169, 254, 255, 255)),
-    ("multicast or reserved", Ipv4Addr::new(224, 0, 0, 0), Ipv4Addr::BROADCAST),
-];
-
-/// Parses a range of the load balancer pool: one address, a CIDR, or `FIRST-LAST`.
-///
-/// # Errors
-///
-/// If the text has none of these forms, or the range is empty or contains addresses that are not unicast.
-pub fn parse_address_range(text: &str) -> Result<RangeInclusive<Ipv4Addr>, String> {
-    const FORMS: &str = "use ADDRESS, FIRST-LAST or a CIDR, such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28";
-    let text = text.trim();
-    let address =
-        |part: &str| part.trim().parse::<Ipv4Addr>().map_err(|_| format!("{part:?} is not an IPv4 address; {FORMS}"));
-    let (first, last) = if let Some((first, last)) = text.split_once('-') {
-        (address(first)?, address(last)?)
-    } else if text.contains('/') {
-        let net: Ipv4Net = text.parse().map_err(|_| format!("{text:?} is not an IPv4 CIDR; {FORMS}"))?;
-        if net != net.trunc() {
-            return Err(format!("{text} does not start at its network address; use {} or FIRST-LAST", net.trunc()));
-        }
-        (net.network(), net.broadcast())
-    } else {
-        (address(text)?, address(text)?)
-    };
-    if first > last {
-        return Err(format!("{first} comes after {last}; use {last}-{first}"));
-    }
-    match SPECIAL_BLOCKS.iter().find(|(_, start, end)| first <= *end && *start <= last) {
-        Some((name, ..)) => Err(format!("{text} contains {name} addresses; use free addresses of the nodes' network")),
-        None => Ok(first..=last),
-    }
-}
 
 /// Plans the IPv4 address of every Service that needs a load balancer. Services keep their addresses; then those that
 /// request one are served, and then the others, each oldest first.

@@ -101,7 +101,7 @@ pub(super) fn claims(text: &str) -> Parsed<Vec<(String, Vec<String>)>> {
 }
 
 pub(super) fn object_name(text: &str) -> Parsed<String> {
-    accept_if(crate::names::is_object_name(text), text, "use the name of a Secret in this namespace")
+    accept_if(corten_api::names::is_object_name(text), text, "use the name of a Secret in this namespace")
 }
 
 /// `NAME` or `NAMESPACE/NAME`.
@@ -163,7 +163,7 @@ pub(super) fn host_template(text: &str) -> Parsed<String> {
 
 pub(super) fn host_name(text: &str) -> Parsed<String> {
     let name = text.to_ascii_lowercase();
-    let is_valid = crate::names::is_object_name(&name) && !name.split('.').any(str::is_empty);
+    let is_valid = corten_api::names::is_object_name(&name) && !name.split('.').any(str::is_empty);
     accept_if(is_valid, &name, "use a host name")
 }
 

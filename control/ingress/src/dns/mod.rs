@@ -9,8 +9,8 @@ use std::time::Duration;
 use corten_base::Clock;
 use serde::Deserialize;
 
-use crate::names::is_object_name;
 use cloudflare::Cloudflare;
+use corten_api::names::is_object_name;
 use rfc2136::Rfc2136;
 
 const TTL_SECONDS: u32 = 60;

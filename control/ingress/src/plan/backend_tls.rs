@@ -87,7 +87,7 @@ impl<'a> Planner<'a> {
         let (kind, name) = (reference.text("kind"), reference.text("name"));
         let key = match (reference.text("group"), kind) {
             ("", "ConfigMap") => config_map_key(policy.namespace(), name),
-            ("", "Secret") if crate::names::is_object_name(name) => Key::new(policy.namespace(), name),
+            ("", "Secret") if corten_api::names::is_object_name(name) => Key::new(policy.namespace(), name),
             _ => return Err(problem("InvalidKind", format!("{name} must be a ConfigMap or a Secret"))),
         };
         let found = self.secret(&key).and_then(|found| found.ok_or("it does not exist")?.authorities());

@@ -8,10 +8,10 @@ use corten_client::Key;
 
 use super::ingress_classes::{CERT_MANAGER, replace_command};
 use super::{Order, Planner, Problem, Problems, hosts, problem};
-use crate::names::is_object_name;
 use crate::object::Object;
 use crate::secret::{MAX_NAMES, Secret, Tls};
 use crate::size::encoded_length;
+use corten_api::names::is_object_name;
 
 /// How long before its expiry a certificate causes a warning.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(14 * 24);

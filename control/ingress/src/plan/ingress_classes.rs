@@ -63,7 +63,7 @@ pub(super) fn select(planner: &mut Planner<'_>, ingress: &Object) -> Option<Resu
 pub(super) fn replace_command<'a>(config: &'a Config, added: impl Iterator<Item = &'a str>) -> String {
     let mut items = Vec::from_iter(config.replaces.iter().map(String::as_str));
     // The annotation that names a class can hold any text, which must not become a command.
-    let added = added.map(|item| if crate::names::is_object_name(item) { item } else { "CLASS" });
+    let added = added.map(|item| if corten_api::names::is_object_name(item) { item } else { "CLASS" });
     items.extend(added.filter(|item| !config.replaces.iter().any(|known| known == item)));
     format!("`corten config set ingress-replaces {}`", items.join(","))
 }

@@ -15,10 +15,10 @@ use super::{Planner, Problem, Problems, problem};
 use crate::annotations::PasswordSource;
 use crate::inputs::{AUTH_NAMESPACES_ANNOTATION, BACKEND_NAMESPACES_ANNOTATION, Port, Service};
 use crate::metadata::Kind;
-use crate::names::is_object_name;
 use crate::object::{Fields, Object};
 use crate::secret::{CONFIG_MAP_PREFIX, Secret};
 use crate::size::encoded_length;
+use corten_api::names::is_object_name;
 
 /// The Secrets that the routes of one namespace may name. Each is read, also if it does not exist.
 const MAX_NAMESPACE_SECRETS: usize = 4096;

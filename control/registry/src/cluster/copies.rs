@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::Backoff;
+use corten_store::Changes;
 use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep_until};
 
@@ -62,8 +63,8 @@ impl Replica {
         let mut settled: HashMap<Name, u64> = HashMap::new();
         let mut basis = (Members::new(), Names::new());
         let mut backoff = RETRY;
+        let mut changes = Changes::of(store, &[self.ledger.cluster.servers.keys(), vec![REPOSITORIES]].concat());
         loop {
-            let revision = store.revision();
             let mut wake_at = None;
             if self.ledger.is_active() {
                 let now = Instant::now();
@@ -90,14 +91,8 @@ impl Replica {
                 let expiries = absent_since.values().map(|since| *since + ABSENCE_GRACE).filter(|expiry| *expiry > now);
                 wake_at = expiries.chain(retry_at).min();
             }
-            let repository_changed = async {
-                if let Ok(mut watch) = store.watch(REPOSITORIES.into(), revision) {
-                    let _ = watch.next().await;
-                }
-            };
             tokio::select! {
-                () = repository_changed => {}
-                () = self.ledger.cluster.servers.changed(revision) => {}
+                () = changes.next() => {}
                 () = self.invalidated.notified() => {}
                 Some(()) = OptionFuture::from(wake_at.map(sleep_until)) => {}
             }

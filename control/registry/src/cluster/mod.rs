@@ -52,8 +52,8 @@ pub trait Servers: Send + Sync {
     fn members(&self, snapshot: &Snapshot) -> Members;
     /// Whether a single server has workers, which learn from the records what to keep.
     fn has_workers(&self, snapshot: &Snapshot) -> bool;
-    /// Returns once the members, the workers or the cluster version may have changed after a revision.
-    fn changed(&self, revision: u64) -> BoxFuture<'_, ()>;
+    /// Returns the prefixes of the keys that hold the members, the workers and the cluster version.
+    fn keys(&self) -> Vec<&'static str>;
     /// Sends a request as a [server](crate::User::is_server). It fails if the other server dies before it responds.
     fn send<'a>(
         &'a self,

@@ -33,7 +33,9 @@ impl Explanation {
 
     /// Adds the reason to the summary, and replaces the next step. The code stays, so it does not depend on a log.
     pub(super) fn apply(self, finding: Finding) -> Finding {
-        Finding { next_step: String::new(), undo_step: None, detail: self.detail, ..finding }.because(&self.problem).next(self.step)
+        Finding { next_step: String::new(), undo_step: None, detail: self.detail, ..finding }
+            .because(&self.problem)
+            .next(self.step)
     }
 }
 

@@ -8,6 +8,7 @@ mod seal;
 use std::path::Path;
 
 use corten_base::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::authority::{self, Authority};
@@ -18,7 +19,7 @@ const VERSION: u32 = 1;
 const MAX_CROSS_CERTIFICATES: usize = 3;
 
 /// The keys that a server accepts and uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum KeyPhase {
     /// It accepts both, and signs with the old ones.

@@ -10,18 +10,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use corten_api::api::core::v1::Pod;
+use corten_node_settings::CpuSet;
+use corten_node_settings::{CpuPolicy, NodeSettings};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::allocation_error::AllocationError;
 use crate::api_pod::container_named;
 use crate::checkpoint::Checkpoint;
-use crate::cpu_set::CpuSet;
 use crate::lookup::Lookup;
 use crate::machine::Processor;
 use crate::ports::Resources;
 use crate::resources;
-use crate::settings::{CpuPolicy, NodeSettings};
 use pool::{Assignment, Pool, exclusive_count};
 
 /// Retry interval for failed cpuset updates, as upstream.

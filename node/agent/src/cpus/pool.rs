@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::api::core::v1::{Container, Pod};
+use corten_node_settings::CpuSet;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use crate::api_pod::{ContainerKind, containers};
-use crate::cpu_set::CpuSet;
 use crate::machine::Processor;
 use crate::resources::{amount, qos};
 

@@ -15,11 +15,11 @@ use corten_grpc::pod_resources::{
 };
 use corten_grpc::tonic::transport::Server;
 use corten_grpc::tonic::{Request, Response, Status, async_trait};
+use corten_node_settings::CpuSet;
 use kube::ResourceExt;
 
 use super::{DeviceManager, SOCKET};
 use crate::api_pod::{ContainerKind, containers, is_terminal};
-use crate::cpu_set::CpuSet;
 use crate::cpus::CpuManager;
 use crate::lookup::Lookup;
 use crate::plugins::POD_RESOURCES;

@@ -9,6 +9,7 @@ use corten_grpc::registration::registration_server::{
     Registration as PluginRegistration, RegistrationServer as PluginRegistrationServer,
 };
 use corten_grpc::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
+use corten_node_settings::{CpuPolicy, NodeSettings};
 use futures::stream::{self, BoxStream, StreamExt};
 use serde_json::json;
 
@@ -16,7 +17,6 @@ use super::*;
 use crate::cpus::CpuManager;
 use crate::machine::Processor;
 use crate::plugins::Registry;
-use crate::settings::{CpuPolicy, NodeSettings};
 use crate::testing;
 
 const WIDGET: &str = "example.com/widget";

@@ -6,9 +6,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use corten_base::Timestamp;
+use corten_node_settings::ImageGcPolicy;
 
 use crate::ports::{FileSystem, Image};
-use crate::settings::ImageGcPolicy;
 
 /// How many bytes must be freed.
 pub(super) fn bytes_to_free(disk: &FileSystem, settings: &ImageGcPolicy) -> u64 {

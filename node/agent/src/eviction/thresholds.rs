@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_base::Timestamp;
+use corten_node_settings::{Eviction, Resource, Signal, Threshold};
 
 use crate::ports::{FileSystem, MachineUsage};
-use crate::settings::{Eviction, Resource, Signal, Threshold};
 
 /// A threshold that is met and requires an eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +183,7 @@ pub(super) fn nodefs_shortfall(usage: &MachineUsage, eviction: &Eviction) -> u64
 mod tests {
     use super::*;
     use crate::ports::Usage;
-    use crate::settings::{parse_minimum_reclaim, parse_threshold};
+    use corten_node_settings::{parse_minimum_reclaim, parse_threshold};
 
     const MIB: u64 = 1 << 20;
 

@@ -7,11 +7,11 @@ use std::cmp::Reverse;
 
 use corten_api::api::core::v1::{Container, Pod};
 use corten_api::quantity::Quantity;
+use corten_node_settings::Resource;
 
 use super::thresholds::Shortage;
 use crate::api_pod::is_static_pod;
 use crate::resources::{amount, is_sidecar};
-use crate::settings::Resource;
 use crate::stats::{PodDiskUsage, PodStats};
 
 /// Minimum priority of cluster-critical pods.

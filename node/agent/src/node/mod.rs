@@ -26,7 +26,6 @@ use crate::disk_monitor::DiskFilling;
 use crate::eviction::Pressure;
 use crate::machine::Machine;
 use crate::ports::PodRange;
-use crate::settings;
 use crate::shutdown::NodeShutdown;
 
 /// Lease duration and renewal, as upstream's defaults.
@@ -404,7 +403,7 @@ pub(crate) fn reference_to(name: &str) -> ObjectReference {
 
 /// Returns the number of pods that the node's pod CIDR has addresses for, once it has one.
 pub(crate) fn pod_addresses(node: &Node) -> Option<u32> {
-    pod_cidrs(node).ok()?.first().map(|(_, prefix_length)| settings::pod_addresses(*prefix_length))
+    pod_cidrs(node).ok()?.first().map(|(_, prefix_length)| corten_node_settings::pod_addresses(*prefix_length))
 }
 
 /// Returns the IPv4 pod CIDR, and then the IPv6 one if the node has it.

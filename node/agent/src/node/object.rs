@@ -84,7 +84,8 @@ pub(crate) fn fixed_status(config: &Config, machine: &Machine) -> NodeStatus {
             huge.map(|(size, bytes)| (format!("{HUGE_PAGES}{size}"), Quantity(Amount::from_bytes(*bytes).to_string())));
         native.into_iter().chain(huge).collect()
     };
-    let Allocatable { cpu_millis, memory_bytes, ephemeral_bytes, .. } = config.node.allocatable(machine);
+    let Allocatable { cpu_millis, memory_bytes, ephemeral_bytes, .. } =
+        crate::reservations::allocatable(&config.node, machine);
     let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
     let mut addresses = Vec::from_iter(config.node_ips().iter().map(|ip| address("InternalIP", ip.to_string())));
     addresses.extend(config.external_ip.map(|ip| address("ExternalIP", ip.to_string())));

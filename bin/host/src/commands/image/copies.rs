@@ -7,7 +7,7 @@ use corten_admin_api::images::Holders;
 use corten_cli::control;
 use corten_config::Settings;
 use corten_image::ImageStore;
-use corten_roles::image_users;
+use corten_image_service::queries;
 
 /// The holders of this machine's images, by image ID. It is empty unless the machine is one of several running nodes.
 #[derive(Default)]
@@ -33,7 +33,7 @@ impl Copies {
         }
         let digests: Vec<String> = names.iter().map(|name| name.manifest.clone()).collect();
         let found =
-            control::query(&settings.paths.run_dir, async |it| Ok(image_users::holders(&it.client, &digests).await?))?;
+            control::query(&settings.paths.run_dir, async |it| Ok(queries::holders(&it.client, &digests).await?))?;
         let mut holders: BTreeMap<String, Holders> = BTreeMap::new();
         for name in names {
             if let Some(nodes) = found.get(&name.manifest) {

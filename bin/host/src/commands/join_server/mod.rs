@@ -12,9 +12,9 @@ use corten_config::network::NetworkDocument;
 use corten_config::paths::KEY_FILE;
 use corten_config::{Configuration, Settings, Values, files};
 use corten_join::{Bootstrap, JoinToken, ServerUrl};
+use corten_members::{JoinRequest, JoinResponse};
 use corten_pki::{Pki, PkiOptions};
-use corten_roles::ClusterFiles;
-use corten_roles::members::{self, JoinRequest, JoinResponse};
+use corten_server::ClusterFiles;
 use corten_store::{Invitation, Peer, Store, cluster_version};
 
 use super::join::check_family;
@@ -156,9 +156,13 @@ async fn join_store(config: &Configuration, pki: &Pki, invitation: Invitation) -
     let Configuration { settings, options, .. } = config;
     let peer = Peer { name: settings.node.name.clone(), address: (settings.node.ip, options.peer_port).into() };
     let is_second = invitation.addresses.len() == 1;
-    Store::join(settings.store_directory(), members::peer_config(peer, config.listen_address(), pki)?, invitation)
-        .await
-        .context("cannot join the store")?;
+    Store::join(
+        settings.store_directory(),
+        corten_members::peer_config(peer, config.listen_address(), pki)?,
+        invitation,
+    )
+    .await
+    .context("cannot join the store")?;
     if is_second {
         eprintln!("note: two servers need each other for a quorum; add a third to survive the loss of one");
     }

@@ -67,7 +67,8 @@ impl<'a> Replacement<'a> {
         apply(backup, edits)?;
         let (edits, notes) = self.rollback.edits(backup);
         apply(backup, edits)?;
-        corten_roles::reset_alerts(backup);
+        corten_alerts::reset(backup);
+        corten_health::reset(backup);
         if self.is_passive {
             let saved = Some(server.settings.node.name.clone()).filter(|name| !name.is_empty());
             let given = cluster_files::options(&backup.files)?.first("node-name").map(str::to_owned);

@@ -1,7 +1,5 @@
 //! Adapters from the node agent's port traits to the crates that implement them. Type conversion only.
 
-mod cluster_images;
-mod images;
 mod kept_streams;
 mod machine;
 mod network;
@@ -13,14 +11,14 @@ use std::sync::{Arc, OnceLock};
 use corten_agent::{Versions, ports};
 use corten_config::paths::Paths;
 use corten_image::ImageStore;
+use corten_image_service::Images;
 use corten_runtime::{Engine, Resources};
 
 use super::NodeConfig;
+use crate::options::Engines;
 use machine::Machine;
 use runtime::Runtime;
 
-pub(crate) use cluster_images::ClusterImages;
-pub(crate) use images::Images;
 pub(crate) use network::Network;
 
 /// The node's container runtime and image service.
@@ -40,7 +38,10 @@ pub(crate) struct Containers {
 
 /// Opens the configured runtime.
 pub(crate) async fn containers(config: Arc<NodeConfig>) -> anyhow::Result<Containers> {
-    let limits = config.settings.limits(&corten_agent::Machine::detect(&config.paths().agent_dir()));
+    let limits = corten_agent::reservations::pod_limits(
+        &config.settings,
+        &corten_agent::Machine::detect(&config.paths().agent_dir()),
+    );
     match config.external_runtime()? {
         None => open_builtin(&config, limits).await,
         Some(cri) => open_external(cri, &config.paths().cgroup_root, limits).await,

@@ -10,13 +10,13 @@ use corten_agent::ports::{
 };
 use corten_base::Timestamp;
 use corten_image::ImageStore;
+use corten_image_service::store_call;
 use corten_runtime as runtime;
 use corten_runtime::{ContainerOptions, Engine, ImageLayers};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use super::images::store_call;
 use super::kept_streams::KeptStreams;
 
 /// Error reasons of the runtime that appear in statuses and events.

@@ -3,41 +3,41 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use async_trait::async_trait;
 use corten_admin_api::routes::REVOCATIONS;
 use corten_api::status::Status;
-use corten_revocation::Revocations;
+use corten_revocation::{Revocations, Version};
 use corten_store::{Role, Store};
-use futures::{FutureExt, StreamExt};
+use futures::FutureExt;
 use http::Method;
-use serde_json::json;
-use tokio_util::sync::CancellationToken;
+use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use super::{Server, commit};
 use crate::authn::revocation;
-use crate::http::response::{self, Response};
 use crate::identity::Identity;
+use crate::server::FeedSource;
 use crate::storage::{self, Storage};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// An external etcd limits the size of a transaction.
 const MAX_WRITES: usize = 64;
 
-pub(super) fn start(server: &Server) {
+pub(super) fn start(server: &Arc<Server>) {
     let storage = Arc::clone(&server.handlers.authenticator.storage);
     let store = storage.store().clone();
     let list = Arc::clone(server.revocations());
-    let stopping = server.stopping.clone();
     list.merge(revocation::all_stored(&store.snapshot()));
     let shared = Arc::clone(&list);
-    tokio::spawn(stopping.clone().run_until_cancelled_owned(async move {
+    tokio::spawn(server.stopping.clone().run_until_cancelled_owned(async move {
         let store = storage.store();
         tokio::join!(follow(store, &shared), write_back(&storage, &shared), disconnect_without_quorum(store, &shared));
     }));
+    let weak = Arc::downgrade(server);
     server.add_route(REVOCATIONS, move |request| {
-        let is_known = request.method == Method::GET && request.path.is_empty();
-        let response = is_known.then(|| stream(&store, Arc::clone(&list), stopping.clone()));
-        std::future::ready(response.unwrap_or_else(|| Err(Status::no_such_path()))).boxed()
+        let server = weak.upgrade().filter(|_| request.method == Method::GET && request.path.is_empty());
+        let source = Box::new(Source(Arc::clone(&list), list.subscribe()));
+        std::future::ready(server.ok_or_else(Status::no_such_path).and_then(|server| server.feed(source))).boxed()
     });
 }
 
@@ -83,18 +83,17 @@ async fn disconnect_without_quorum(store: &Store, list: &Revocations) {
     }
 }
 
-/// Sends the list now and after each change. Without a quorum it ends, so that the node asks another server.
-fn stream(store: &Store, list: Arc<Revocations>, stopping: CancellationToken) -> Result<Response, Status> {
-    let mut role = store.role();
-    if *role.borrow() == Role::Disconnected {
-        return Err(storage::unavailable(corten_store::StoreError::NoQuorum));
+/// The feed of the list.
+struct Source(Arc<Revocations>, watch::Receiver<Version>);
+
+#[async_trait]
+impl FeedSource for Source {
+    async fn current(&mut self) -> Result<Value, Status> {
+        Ok(json!(self.0.list()))
     }
-    let mut changes = list.subscribe();
-    changes.mark_changed();
-    let lines = futures::stream::unfold((list, changes), |(list, mut changes)| async move {
-        changes.changed().await.ok()?;
-        Some((Bytes::from(format!("{}\n", json!(list.list()))), (list, changes)))
-    });
-    let disconnected = async move { drop(role.wait_for(|role| *role == Role::Disconnected).await) };
-    Ok(Response::new(response::stream(lines.take_until(stopping.run_until_cancelled_owned(disconnected)))))
+
+    async fn changed(&mut self) {
+        // The list holds the sender.
+        let _ = self.1.changed().await;
+    }
 }

@@ -80,7 +80,7 @@ impl Worker {
             }
         }
         let qos = self.shared.node.memory_qos;
-        self.update(None, qos.apply_to_pod(after.clone(), &self.pod)).await?;
+        self.update(None, crate::memory_qos::apply_to_pod(qos, after.clone(), &self.pod)).await?;
         self.observed.limits = Some(after);
         Ok(())
     }
