@@ -159,7 +159,6 @@ impl<T: Serialize + DeserializeOwned> Record<T> {
     }
 }
 
-/// The fields are sorted, so that equal values have equal bytes in every release.
 fn encode(value: &impl Serialize) -> Bytes {
     serde_json::json!(value).to_string().into()
 }
