@@ -1,4 +1,4 @@
-//! What a rotation requires of the workers.
+//! The trust that a rotation requires of the workers.
 
 use corten_admin_api::ca_rotation::{NodeTrust, Stage};
 use corten_pki::Rotation;

@@ -1,4 +1,4 @@
-//! What a server knows of the cluster's health beyond its objects, for `why`, alerts and metrics.
+//! Cluster health data that is not in API objects, for `why`, alerts and metrics.
 
 mod client_certificates;
 mod follow;

@@ -25,7 +25,7 @@ use crate::agreement;
 /// Replaced files that are kept, so that `corten undo` can return to them.
 const MAX_UNUSED_SECRETS: usize = 10;
 
-/// What only the components know about their options.
+/// The callbacks that check and apply the options of the components.
 pub struct Components {
     /// Fails if they cannot run with these options.
     pub check: fn(&Options) -> anyhow::Result<()>,

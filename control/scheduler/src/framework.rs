@@ -1,4 +1,4 @@
-//! What plugins receive and return: the inputs of a cycle, rejections and cluster events.
+//! The plugin interface: the inputs of a cycle, rejections and cluster events.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! What the features of a server share: the [`ServerContext`], leadership, the list of servers, and requests to them.
+//! Shared parts of server features: the [`ServerContext`], leadership, the list of servers, and requests to them.
 
 mod context;
 mod dialer;

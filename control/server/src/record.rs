@@ -1,4 +1,4 @@
-//! What each server records about itself.
+//! The record of each server in the store.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

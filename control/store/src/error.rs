@@ -172,7 +172,7 @@ pub enum StoreError {
          the release that wrote it"
     )]
     Unreadable {
-        /// What the record holds.
+        /// The description of the record.
         content: &'static str,
         /// The version of its declaration.
         known: u32,

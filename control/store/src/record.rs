@@ -26,7 +26,7 @@ pub struct Record<T> {
 
 /// The description of a [`Record`] for the manual and for the test of stored types.
 pub struct Format {
-    /// What it holds.
+    /// The description of its content.
     pub content: &'static str,
     /// Its key, or the prefix of its keys.
     pub key: String,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct JobStatus {
     /// Its name, which is also in its log lines.
     pub name: String,
-    /// What it does now.
+    /// Its current state.
     pub state: JobState,
     /// The end of its last successful pass.
     pub last_success: Option<Timestamp>,
@@ -17,7 +17,7 @@ pub struct JobStatus {
     pub last_failure: Option<JobFailure>,
 }
 
-/// What a job does now.
+/// The current state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobState {
     /// It runs on the leader, and this server is not the leader.

@@ -1,4 +1,4 @@
-//! What a Node's status says about its machine.
+//! Predicates on the status of a Node.
 
 use crate::api::core::v1::Node;
 use crate::well_known::{HOLLOW_NODE_LABEL, UNREACHABLE_TAINT};

@@ -24,7 +24,7 @@ use crate::names::Names;
 use planner::Assignments;
 pub(crate) use records::{INVENTORIES, NAMES};
 
-/// What the routes and the planner share.
+/// The shared state of the routes and the planner.
 struct Copies {
     cx: Arc<ServerContext>,
     registry: Arc<Names>,

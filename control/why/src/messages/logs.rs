@@ -15,7 +15,7 @@ codes! {
 }
 
 codes! {
-    /// What a log says. The rules compare it with the pod's spec.
+    /// A cause found in a log. The rules compare it with the pod's spec.
     Symptom {
         Denial: ["is forbidden", "permission denied", "read-only file system"],
         ApiDenial: ["system:serviceaccount:…forbidden"],
