@@ -21,7 +21,13 @@ pub struct Names<'a> {
     pub categories: &'a [&'a str],
 }
 
-impl Names<'_> {
+impl<'a> Names<'a> {
+    /// Names without a singular, short names or categories, which only discovery needs.
+    #[must_use]
+    pub const fn new(group: &'a str, version: &'a str, kind: &'a str, plural: &'a str) -> Self {
+        Self { group, version, kind, plural, singular: "", short: &[], categories: &[] }
+    }
+
     /// `v1` or `apps/v1`.
     #[must_use]
     pub fn api_version(&self) -> String {

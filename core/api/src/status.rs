@@ -141,6 +141,15 @@ impl Status {
         status
     }
 
+    /// Rejects an object that has field errors.
+    ///
+    /// # Errors
+    ///
+    /// [`Self::invalid`], unless `errs` is empty.
+    pub fn check_fields(names: &Names, name: &str, errs: &FieldErrors) -> Result<(), Self> {
+        if errs.is_empty() { Ok(()) } else { Err(Self::invalid(names, name, errs)) }
+    }
+
     /// 500 `InternalError`.
     #[must_use]
     pub fn internal(message: impl std::fmt::Display) -> Self {

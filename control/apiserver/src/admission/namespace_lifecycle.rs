@@ -1,6 +1,6 @@
 //! NamespaceLifecycle: rejects creation in missing or terminating namespaces, and deletion of system namespaces.
 
-use corten_api::names::Scope;
+use corten_api::names::{Names, Scope};
 use corten_api::scan;
 use corten_api::status::Status;
 use serde_json::{Value, json};
@@ -29,9 +29,7 @@ pub(super) fn check_create(write: &Attempt<'_>, object: &Value) -> Result<(), St
     }
     let (Scope::Namespaced, Some(namespace)) = (write.kind.scope(), write.namespace) else { return Ok(()) };
     let Some(entry) = write.snapshot.get(&storage::key("namespaces", None, namespace)) else {
-        let mut status = Status::failure(404, "NotFound", format!("namespaces \"{namespace}\" not found"));
-        status.details = Some(json!({"name": namespace, "kind": "namespaces"}));
-        return Err(status);
+        return Err(Status::not_found(&Names::new("", "v1", "Namespace", "namespaces"), namespace));
     };
     // This runs for every namespaced create, so scan the raw bytes first and decode only on a match.
     let maybe_terminating = scan::contains(&entry.value, "deletionTimestamp");

@@ -24,7 +24,7 @@ pub(in crate::admission) fn check(write: &Attempt<'_>, new: Option<&Value>) -> R
     if spec["paramRef"].is_object() && (changes("paramRef") || changes("policyName")) {
         check_reference(write, spec, &mut errs)?;
     }
-    if errs.is_empty() { Ok(()) } else { Err(Status::invalid(names, write.name, &errs)) }
+    Status::check_fields(names, write.name, &errs)
 }
 
 fn check_kind(write: &Attempt<'_>, param_kind: &Value, errs: &mut FieldErrors) {

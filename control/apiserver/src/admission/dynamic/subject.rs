@@ -361,9 +361,7 @@ impl<'a> Subject<'a> {
                 );
             }
         }
-        if !errs.is_empty() {
-            return Err(Status::invalid(self.request.kind.names(), self.request.name, &errs));
-        }
+        Status::check_fields(self.request.kind.names(), self.request.name, &errs)?;
         let name = match (after["name"].as_str().unwrap_or_default(), after["generateName"].as_str()) {
             _ if !creates => self.request.name.to_owned(),
             ("", Some(prefix)) if self.request.generates_name && before["generateName"] == prefix => {

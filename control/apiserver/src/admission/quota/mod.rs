@@ -66,7 +66,7 @@ pub(super) fn charges(write: &Attempt<'_>, new: Option<&Value>) -> Result<Charge
 /// Returns the conflict error for a write that ran out of retries on quota conflicts.
 pub(crate) fn conflict_error(charges: &Charges) -> Status {
     let quota = charges.list.first().map_or(&Value::Null, |charge| &charge.quota);
-    let kind = Names { group: "", version: "v1", kind: "", plural: STORAGE, singular: "", short: &[], categories: &[] };
+    let kind = Names::new("", "v1", "", STORAGE);
     Status::modified(&kind, quota["metadata"]["name"].as_str().unwrap_or_default())
 }
 

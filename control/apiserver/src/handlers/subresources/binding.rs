@@ -4,7 +4,7 @@ use corten_api::names::Names;
 use corten_api::status::Status;
 use serde_json::{Value, json};
 
-use super::{admit_create, names, success};
+use super::{admit_create, success};
 use crate::admission::topology_labels;
 use crate::http::request::Request;
 use crate::http::response::Response;
@@ -14,7 +14,7 @@ use crate::meta;
 use crate::write::managed_fields::Tracking;
 use crate::write::{Pipeline, Write};
 
-pub(super) static BINDING: Names = names("", "v1", "Binding");
+pub(super) static BINDING: Names = Names::new("", "v1", "Binding", "");
 
 /// Binds a pod to a node.
 pub(crate) async fn bind(
@@ -39,9 +39,7 @@ pub(crate) async fn bind(
     if node.is_empty() {
         errs.required("target.name", "");
     }
-    if !errs.is_empty() {
-        return Err(Status::invalid(&BINDING, name, &errs));
-    }
+    Status::check_fields(&BINDING, name, &errs)?;
     let preconditions = [("UID", "uid"), ("ResourceVersion", "resourceVersion")];
     let now = meta::time(storage.clock().now());
     let topology = topology_labels::for_node(&storage.snapshot(), &node);

@@ -31,8 +31,7 @@ const RETRY_AFTER_SECONDS: i64 = 10;
 /// The API version that older clients send; its schema is the same.
 const BETA: &str = "policy/v1beta1";
 
-static EVICTION: Names =
-    Names { group: "policy", version: "v1", kind: "Eviction", plural: "", singular: "", short: &[], categories: &[] };
+static EVICTION: Names = Names::new("policy", "v1", "Eviction", "");
 
 /// Maximum attempts when the pod changes concurrently.
 const ATTEMPTS: u32 = 20;

@@ -11,7 +11,6 @@ mod token;
 
 use std::sync::Arc;
 
-use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_api::well_known::TRANSFER_PROTOCOL;
 use corten_kinds::Subresource;
@@ -159,9 +158,4 @@ async fn admit_create(
 fn success() -> Response {
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     response::value(StatusCode::CREATED, &status)
-}
-
-/// The names of a kind that exists only as the body of a subresource.
-const fn names(group: &'static str, version: &'static str, kind: &'static str) -> Names<'static> {
-    Names { group, version, kind, plural: "", singular: "", short: &[], categories: &[] }
 }

@@ -8,7 +8,6 @@ use http::StatusCode;
 use http::header::ACCEPT;
 use serde_json::Value;
 
-use super::names;
 use crate::authz::Authorizer;
 use crate::encoding::{decode, encode};
 use crate::handlers::verbs::apply::apply_scale;
@@ -23,7 +22,7 @@ use crate::storage::Storage;
 use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{Pipeline, Write, check_identity};
 
-static SCALE: Names = names("autoscaling", "v1", "Scale");
+static SCALE: Names = Names::new("autoscaling", "v1", "Scale", "");
 
 fn scale(kind: &dyn AnyKind, bytes: &[u8]) -> Result<Value, Status> {
     let object: Value = serde_json::from_slice(bytes).map_err(Status::internal)?;

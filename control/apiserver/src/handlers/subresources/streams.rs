@@ -22,8 +22,7 @@ use crate::storage::{self, Storage};
 const MAX_INSPECTION_BYTES: usize = 128 << 10;
 
 /// The kind of a log request's query parameters.
-static LOG_OPTIONS: Names =
-    Names { group: "", version: "v1", kind: "PodLogOptions", plural: "", singular: "", short: &[], categories: &[] };
+static LOG_OPTIONS: Names = Names::new("", "v1", "PodLogOptions", "");
 
 /// `pods/log`, as a body or over a WebSocket.
 pub(crate) async fn logs(
@@ -180,11 +179,7 @@ fn assigned_node(storage: &Storage, pod: &Pod) -> Result<(Option<Node>, String),
         return Ok((None, "PodScheduled".to_owned()));
     }
     let found = storage::find(&storage.snapshot(), "minions", None, &node)?;
-    let found = found.ok_or_else(|| {
-        let mut status = Status::failure(404, "NotFound", format!("nodes \"{node}\" not found"));
-        status.details = Some(serde_json::json!({"name": node, "kind": "nodes"}));
-        status
-    })?;
+    let found = found.ok_or_else(|| Status::not_found(&Names::new("", "v1", "Node", "nodes"), &node))?;
     Ok((Some(found), String::new()))
 }
 

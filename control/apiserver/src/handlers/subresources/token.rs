@@ -22,25 +22,9 @@ use crate::meta;
 use crate::storage::{self, Storage};
 use crate::write::Pipeline;
 
-static TOKEN_REQUEST: Names = Names {
-    group: "authentication.k8s.io",
-    version: "v1",
-    kind: "TokenRequest",
-    plural: "",
-    singular: "",
-    short: &[],
-    categories: &[],
-};
+static TOKEN_REQUEST: Names = Names::new("authentication.k8s.io", "v1", "TokenRequest", "");
 
-static ACCOUNTS: Names = Names {
-    group: "",
-    version: "v1",
-    kind: "ServiceAccount",
-    plural: "serviceaccounts",
-    singular: "",
-    short: &[],
-    categories: &[],
-};
+static ACCOUNTS: Names = Names::new("", "v1", "ServiceAccount", "serviceaccounts");
 
 const DEFAULT_SECONDS: i64 = 3600;
 const MIN_SECONDS: i64 = 600;
@@ -91,9 +75,7 @@ fn issue(
     } else if seconds > MAX_SECONDS {
         errs.invalid("spec.expirationSeconds", seconds, "may not specify a duration larger than 2^32 seconds");
     }
-    if !errs.is_empty() {
-        return Err(Status::invalid(&TOKEN_REQUEST, "", &errs));
-    }
+    Status::check_fields(&TOKEN_REQUEST, "", &errs)?;
     let given = spec["audiences"].as_array().into_iter().flatten();
     let mut audiences: Vec<String> = given.filter_map(|audience| audience.as_str().map(str::to_owned)).collect();
     if audiences.is_empty() {
@@ -140,9 +122,7 @@ fn check_account(metadata: &Value, namespace: &str, name: &str, account: &Value)
             errs.invalid(format!("metadata.{field}"), given, why);
         }
     }
-    if !errs.is_empty() {
-        return Err(Status::invalid(&TOKEN_REQUEST, name, &errs));
-    }
+    Status::check_fields(&TOKEN_REQUEST, name, &errs)?;
     let actual = text(&account["metadata"]["uid"]);
     if let Some(expected) = metadata["uid"].as_str().filter(|expected| !expected.is_empty() && *expected != actual) {
         let why = format!(
@@ -176,7 +156,7 @@ fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(
             return Err(Status::bad_request(why));
         }
     };
-    let names = Names { group: "", version: "v1", kind: "", plural, singular: "", short: &[], categories: &[] };
+    let names = Names::new("", "v1", "", plural);
     let snapshot = storage.snapshot();
     let object: Option<Value> = storage::find(&snapshot, resource, namespace, &name)?;
     let object = object.ok_or_else(|| Status::not_found(&names, &name))?;

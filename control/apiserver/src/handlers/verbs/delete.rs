@@ -58,9 +58,7 @@ pub(crate) fn parse_options(query: &Query, body: &Value) -> Result<DeleteOptions
     if let Some(other) = in_body.into_iter().flatten().find(|directive| **directive != "All") {
         errs.not_supported("dryRun", other.as_str().unwrap_or_default(), &["All"]);
     }
-    if !errs.is_empty() {
-        return Err(Status::invalid(&options::DELETE, "", &errs));
-    }
+    Status::check_fields(&options::DELETE, "", &errs)?;
     let mut as_given = body.clone();
     let merged = json!({"propagationPolicy": propagation, "orphanDependents": orphan, "gracePeriodSeconds": grace});
     merge_patch(&mut as_given, &merged);

@@ -11,7 +11,7 @@ use crate::http::request::{Query, Request};
 use crate::write::managed_fields;
 
 const fn options(kind: &'static str) -> Names<'static> {
-    Names { group: "meta.k8s.io", version: "v1", kind, plural: "", singular: "", short: &[], categories: &[] }
+    Names::new("meta.k8s.io", "v1", kind, "")
 }
 
 static LIST: Names = options("ListOptions");
@@ -44,7 +44,7 @@ pub(super) fn list(query: &Query) -> Result<(), Status> {
             errs.forbidden(MATCH, "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"");
         }
     }
-    into_result(&LIST, &errs)?;
+    Status::check_fields(&LIST, "", &errs)?;
     if query.get("continue").is_some() && query.get("resourceVersion").is_some_and(|version| version != "0") {
         return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
     }
@@ -64,7 +64,7 @@ pub(super) fn watch(query: &Query) -> Result<(), Status> {
     if query.get("continue").is_some() {
         errs.forbidden("continue", "continue is forbidden for watch");
     }
-    into_result(&LIST, &errs)
+    Status::check_fields(&LIST, "", &errs)
 }
 
 /// Checks the parameters that all writes have.
@@ -89,7 +89,7 @@ pub(crate) fn write(request: &Request, verb: &str) -> Result<(), Status> {
             errs.not_supported("fieldValidation", other, &known);
         }
     }
-    into_result(names, &errs)
+    Status::check_fields(names, "", &errs)
 }
 
 fn validate_field_manager(request: &Request, errs: &mut FieldErrors) {
@@ -108,8 +108,4 @@ fn validate_field_manager(request: &Request, errs: &mut FieldErrors) {
     if let Some((at, letter)) = manager.chars().enumerate().find(|(_, letter)| letter.is_control()) {
         errs.invalid(PATH, manager, format!("invalid character U+{:04X} (at position {at})", u32::from(letter)));
     }
-}
-
-fn into_result(names: &Names, errs: &FieldErrors) -> Result<(), Status> {
-    if errs.is_empty() { Ok(()) } else { Err(Status::invalid(names, "", errs)) }
 }

@@ -145,11 +145,7 @@ fn undecodable(status: Status) -> Status {
     }
     let mut errs = FieldErrors::default();
     errs.invalid_omit_value("patch", status.message);
-    Status::invalid(
-        &Names { group: "", version: "", kind: "", plural: "", singular: "", short: &[], categories: &[] },
-        "",
-        &errs,
-    )
+    Status::invalid(&Names::new("", "", "", ""), "", &errs)
 }
 
 fn patch_error(error: &PatchError) -> Status {

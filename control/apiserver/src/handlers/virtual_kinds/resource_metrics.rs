@@ -39,7 +39,7 @@ static NODE_METRICS: Names = named("nodemetrics");
 static POD_METRICS: Names = named("podmetrics");
 
 const fn named(plural: &'static str) -> Names<'static> {
-    Names { group: GROUP, version: "v1beta1", kind: "", plural, singular: "", short: &[], categories: &[] }
+    Names::new(GROUP, "v1beta1", "", plural)
 }
 
 /// The fields that are needed of a stored node or pod.

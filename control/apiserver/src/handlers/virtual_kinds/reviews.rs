@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use corten_api::field::{FieldErrors, Problem};
+use corten_api::json::text;
 use corten_api::names::Names;
 use corten_api::selector::{Fields, Labels};
 use corten_api::status::Status;
@@ -50,10 +51,6 @@ pub(crate) async fn review(
     }
     object["status"] = status;
     Ok(object)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn texts(value: &Value) -> Vec<String> {
@@ -172,7 +169,7 @@ fn validate(names: &Names, object: &Value, namespace: Option<&str>, needs_subjec
             errs.push("spec.nonResourceAttributes", shown(path, "disallowed on this kind of request"));
         }
     }
-    if errs.is_empty() { Ok(()) } else { Err(Status::invalid(names, "", &errs)) }
+    Status::check_fields(names, "", &errs)
 }
 
 /// Returns the rules that apply to a user in a namespace.

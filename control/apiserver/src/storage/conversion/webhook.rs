@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use corten_api::field::FieldErrors;
+use corten_api::json::text;
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, CustomKind};
 use serde_json::{Value, json};
@@ -108,8 +109,4 @@ fn accept(original: &Value, mut converted: Value, api_version: &str) -> Result<V
     }
     converted["metadata"] = metadata.into();
     Ok(converted)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
