@@ -2,6 +2,8 @@
 
 use corten_api::field::FieldErrors;
 
+use crate::text;
+
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 /// Abbreviations for tables, in display order.
 const ABBREVIATIONS: [(&str, &str); 4] =
@@ -18,9 +20,7 @@ pub(crate) fn abbreviate(modes: Option<&Vec<String>>) -> String {
 
 pub(crate) fn validate(modes: &[String], path: &str, errs: &mut FieldErrors) {
     for mode in modes {
-        if !MODES.contains(&mode.as_str()) {
-            errs.not_supported(path, mode, &MODES);
-        }
+        text::one_of(Some(mode), &MODES, path, errs);
     }
     let (once, others): (Vec<&String>, Vec<&String>) = modes.iter().partition(|mode| *mode == "ReadWriteOncePod");
     if !once.is_empty() && !others.is_empty() {

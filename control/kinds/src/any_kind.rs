@@ -16,7 +16,7 @@ use serde_json::Value;
 pub type KindRef = Arc<dyn AnyKind>;
 
 /// A column of a kind's table, as `kubectl get` shows it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ColumnHead<'a> {
     /// Title, such as `Ready`.
     pub title: &'a str,
@@ -222,7 +222,7 @@ pub trait AnyKind: Any + Send + Sync {
     fn is_view(&self) -> bool {
         false
     }
-    /// Converts from the served version to the storage version, applying defaults specific to the served version.
+    /// Converts from the served version to the storage version.
     fn to_stored(&self, object: Value) -> Result<Value, Status> {
         Ok(object)
     }
@@ -283,25 +283,37 @@ pub trait AnyKind: Any + Send + Sync {
     /// caller. Bumps `metadata.generation` where the kind has one and its spec changed.
     fn process(&self, new: Value, operation: Operation<'_>, cx: &WriteContext<'_>) -> Result<Value, Status>;
     /// Returns the deletion mode of the object, given the client's `gracePeriodSeconds`.
-    fn deletion(&self, object: &Value, grace: Option<i64>) -> Deletion;
+    fn deletion(&self, _object: &Value, _grace: Option<i64>) -> Deletion {
+        Deletion::Immediate
+    }
     /// Applies the changes that accompany the deletion timestamp (a namespace's phase becomes Terminating).
-    fn mark_deleted(&self, object: &mut Value);
+    fn mark_deleted(&self, _object: &mut Value) {}
     /// Whether removal is blocked even without `metadata.finalizers` (a namespace with `spec.finalizers`).
-    fn blocks_deletion(&self, object: &Value) -> bool;
+    fn blocks_deletion(&self, _object: &Value) -> bool {
+        false
+    }
     /// Values of the field selectors that the kind supports, besides metadata.name and metadata.namespace.
-    fn fields(&self, object: &Value) -> Vec<String>;
+    fn fields(&self, _object: &Value) -> Vec<String> {
+        Vec::new()
+    }
     /// Names of those field selectors.
-    fn field_names(&self) -> &[&str];
+    fn field_names(&self) -> &[&str] {
+        &[]
+    }
     /// Returns upstream's error message for an unsupported field selector.
     fn unknown_field(&self, name: &str) -> String {
         unknown_field(name, self.field_names())
     }
     /// Returns the cluster-wide unique values that the object claims.
-    fn claims(&self, object: &Value) -> Vec<String>;
+    fn claims(&self, _object: &Value) -> Vec<String> {
+        Vec::new()
+    }
     /// `autoscaling/v1` Scale of an object, for kinds with that subresource.
-    fn scale(&self, object: &Value) -> Option<Value>;
+    fn scale(&self, _object: &Value) -> Option<Value> {
+        None
+    }
     /// Sets the object's replica count.
-    fn set_scale(&self, object: &mut Value, replicas: i64);
+    fn set_scale(&self, _object: &mut Value, _replicas: i64) {}
     /// Time to live after the last write, for kinds that expire (events: 1 hour).
     fn time_to_live(&self) -> Option<std::time::Duration> {
         None

@@ -6,40 +6,30 @@ use corten_api::field::FieldErrors;
 use corten_api::k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceCondition, APIServiceSpec, APIServiceStatus,
 };
-use corten_api::label;
 use corten_api::meta::Time;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::{NameRule, rfc_1035_problems, segment_problems};
-use crate::table::{NAME, age, column};
-use crate::{ColumnHead, Subresource, WriteContext, net};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, Subresource, WriteContext, net, text};
 
 pub(crate) struct ApiServices;
 
 impl Kind for ApiServices {
     type Object = APIService;
 
-    const NAMES: Names<'static> = Names {
-        group: "apiregistration.k8s.io",
-        version: "v1",
-        kind: "APIService",
-        plural: "apiservices",
-        singular: "apiservice",
-        short: &[],
-        categories: &["api-extensions"],
-    };
+    const NAMES: Names<'static> = Names { categories: &["api-extensions"], ..names_of::<APIService>("apiservice") };
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
     const STORAGE: &'static str = "apiregistration.k8s.io/apiservices";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Service"), column("Available"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Service"), column("Available"), AGE];
     const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
 
-    fn cells(service: &APIService, now: Timestamp) -> Vec<Value> {
+    fn cells(service: &APIService, _now: Timestamp) -> Vec<Value> {
         let reference = service.spec.as_ref().and_then(|spec| spec.service.clone());
         let backend = reference.map_or_else(
             || "Local".to_owned(),
@@ -51,8 +41,7 @@ impl Kind for ApiServices {
             Some(condition) if condition.status == "True" => condition.status.clone(),
             Some(condition) => format!("{} ({})", condition.status, condition.reason.as_deref().unwrap_or_default()),
         };
-        let age = age(service.metadata.creation_timestamp.as_ref(), now);
-        vec![json!(service.metadata.name), backend.into(), available.into(), age.into()]
+        vec![backend.into(), available.into()]
     }
 
     fn default(service: &mut APIService) {
@@ -82,9 +71,9 @@ impl Kind for ApiServices {
         if group.is_empty() && version != "v1" {
             errs.required("spec.group", "only v1 may have an empty group and it better be legacy kube");
         } else if !group.is_empty() {
-            label::subdomain_problems(group).into_iter().for_each(|why| errs.invalid("spec.group", group, why));
+            text::subdomain(group, "spec.group", errs);
         }
-        rfc_1035_problems(version).into_iter().for_each(|why| errs.invalid("spec.version", version, why));
+        text::report(rfc_1035_problems(version), version, "spec.version", errs);
         if !(1..=20_000).contains(&spec.group_priority_minimum) {
             let why = "must be positive and less than 20000";
             errs.invalid("spec.groupPriorityMinimum", spec.group_priority_minimum, why);
@@ -120,9 +109,7 @@ impl Kind for ApiServices {
     fn validate_status(new: &APIService, _old: &APIService, errs: &mut FieldErrors) {
         let known = ["False", "True", "Unknown"];
         for (index, condition) in new.status.iter().flat_map(|status| status.conditions.iter().flatten()).enumerate() {
-            if !known.contains(&condition.status.as_str()) {
-                errs.not_supported(format!("status.conditions[{index}].status"), &condition.status, &known);
-            }
+            text::one_of(Some(&condition.status), &known, format_args!("status.conditions[{index}].status"), errs);
         }
     }
 }

@@ -2,40 +2,30 @@
 
 use corten_api::api::rbac::v1::ClusterRoleBinding;
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::ColumnHead;
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::{NameRule, segment_problems};
-use crate::rbac::{GROUP, References, default_references};
-use crate::table::{NAME, age, column, wide};
+use crate::rbac::{References, default_references};
+use crate::table::{AGE, NAME, column, wide};
 
 pub(crate) struct ClusterRoleBindings;
 
 impl Kind for ClusterRoleBindings {
     type Object = ClusterRoleBinding;
 
-    const NAMES: Names<'static> = Names {
-        group: GROUP,
-        version: "v1",
-        kind: "ClusterRoleBinding",
-        plural: "clusterrolebindings",
-        singular: "clusterrolebinding",
-        short: &[],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = names_of::<ClusterRoleBinding>("clusterrolebinding");
     const COLUMNS: &'static [ColumnHead<'static>] =
-        &[NAME, column("Role"), column("Age"), wide("Users"), wide("Groups"), wide("ServiceAccounts")];
+        &[NAME, column("Role"), AGE, wide("Users"), wide("Groups"), wide("ServiceAccounts")];
     const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;
 
-    fn cells(binding: &ClusterRoleBinding, now: Timestamp) -> Vec<Value> {
+    fn cells(binding: &ClusterRoleBinding, _now: Timestamp) -> Vec<Value> {
         let [role, users, groups, accounts] = references(binding).cells();
-        let age = age(binding.metadata.creation_timestamp.as_ref(), now);
-        vec![json!(binding.metadata.name), role, age.into(), users, groups, accounts]
+        vec![role, users, groups, accounts]
     }
 
     fn default(binding: &mut ClusterRoleBinding) {

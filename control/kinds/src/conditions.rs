@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::label;
 use corten_api::meta::Condition;
+
+use crate::text;
 
 /// Unix time of Go's zero `time.Time`.
 pub(crate) const ZERO_TIME: i64 = -62_135_596_800;
@@ -22,13 +23,9 @@ pub(crate) fn validate(conditions: &[Condition], path: &str, errs: &mut FieldErr
         if !seen.insert(&condition.type_) {
             errs.duplicate(format!("{path}.type"), &condition.type_);
         }
-        for why in label::key_problems(&condition.type_) {
-            errs.invalid(format!("{path}.type"), &condition.type_, why);
-        }
+        text::qualified_name(&condition.type_, format_args!("{path}.type"), errs);
         let statuses = ["False", "True", "Unknown"];
-        if !statuses.contains(&condition.status.as_str()) {
-            errs.not_supported(format!("{path}.status"), &condition.status, &statuses);
-        }
+        text::one_of(Some(&condition.status), &statuses, format_args!("{path}.status"), errs);
         if let Some(generation) = condition.observed_generation.filter(|generation| *generation < 0) {
             let why = "must be greater than or equal to zero";
             errs.invalid(format!("{path}.observedGeneration"), generation, why);

@@ -7,8 +7,8 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::ColumnHead;
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column};
 
 /// Maximum total size of all values, in bytes.
 pub(crate) const MAX_DATA_BYTES: usize = 1 << 20;
@@ -18,21 +18,13 @@ pub(crate) struct ConfigMaps;
 impl Kind for ConfigMaps {
     type Object = ConfigMap;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "ConfigMap",
-        plural: "configmaps",
-        singular: "configmap",
-        short: &["cm"],
-        categories: &[],
-    };
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Data"), column("Age")];
+    const NAMES: Names<'static> = Names { short: &["cm"], ..names_of::<ConfigMap>("configmap") };
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Data"), AGE];
 
-    fn cells(map: &ConfigMap, now: Timestamp) -> Vec<Value> {
+    fn cells(map: &ConfigMap, _now: Timestamp) -> Vec<Value> {
         let count =
             map.data.as_ref().map_or(0, |data| data.len()) + map.binary_data.as_ref().map_or(0, |data| data.len());
-        vec![json!(map.metadata.name), json!(count), age(map.metadata.creation_timestamp.as_ref(), now).into()]
+        vec![json!(count)]
     }
 
     fn validate(map: &ConfigMap, old: Option<&ConfigMap>, errs: &mut FieldErrors) {

@@ -6,27 +6,19 @@ use corten_api::names::Names;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
-use crate::{ColumnHead, counts};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, counts, text};
 
 pub(crate) struct ControllerRevisions;
 
 impl Kind for ControllerRevisions {
     type Object = ControllerRevision;
 
-    const NAMES: Names<'static> = Names {
-        group: "apps",
-        version: "v1",
-        kind: "ControllerRevision",
-        plural: "controllerrevisions",
-        singular: "controllerrevision",
-        short: &[],
-        categories: &[],
-    };
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Controller"), column("Revision"), column("Age")];
+    const NAMES: Names<'static> = names_of::<ControllerRevision>("controllerrevision");
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Controller"), column("Revision"), AGE];
 
-    fn cells(revision: &ControllerRevision, now: Timestamp) -> Vec<Value> {
+    fn cells(revision: &ControllerRevision, _now: Timestamp) -> Vec<Value> {
         let owners = revision.metadata.owner_references.iter().flatten();
         let controller = owners.into_iter().find(|owner| owner.controller == Some(true)).map(|owner| {
             let kind = match owner.api_version.split_once('/') {
@@ -35,12 +27,7 @@ impl Kind for ControllerRevisions {
             };
             format!("{}/{}", kind.to_lowercase(), owner.name)
         });
-        vec![
-            json!(revision.metadata.name),
-            controller.unwrap_or_else(|| "<none>".to_owned()).into(),
-            json!(revision.revision),
-            age(revision.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+        vec![controller.unwrap_or_else(|| "<none>".to_owned()).into(), json!(revision.revision)]
     }
 
     fn validate(new: &ControllerRevision, old: Option<&ControllerRevision>, errs: &mut FieldErrors) {
@@ -49,7 +36,7 @@ impl Kind for ControllerRevisions {
         }
         counts::not_negative(Some(new.revision), "revision", errs);
         if let Some(old) = old {
-            counts::immutable(&new.data, &old.data, "data", errs);
+            text::unchanged(&new.data, &old.data, "data", errs);
         }
     }
 }

@@ -6,7 +6,8 @@ use corten_api::IntOrString;
 use corten_api::field::{FieldErrors, Problem};
 use serde::Serialize;
 
-use crate::selectors;
+use crate::text;
+use crate::text::FieldPath;
 
 const PERCENT: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
@@ -52,7 +53,7 @@ pub(crate) fn validate_int_or_percent(value: &IntOrString, path: &str, errs: &mu
 /// Validates that a percentage does not exceed 100%.
 pub(crate) fn at_most_100_percent(value: &IntOrString, path: &str, errs: &mut FieldErrors) {
     if percent(value).is_some_and(|percent| percent > 100) {
-        errs.invalid(path, raw(value), "must not be greater than 100%");
+        text::invalid_value(value, "must not be greater than 100%", path, errs);
     }
 }
 
@@ -80,37 +81,15 @@ pub(crate) fn format_int_or_string(value: &IntOrString) -> String {
     }
 }
 
-/// Formats an integer or percentage as JSON, for error messages.
-fn raw(value: &IntOrString) -> Raw {
-    Raw(to_json(value))
-}
-
-struct Raw(String);
-
-impl std::fmt::Debug for Raw {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-fn to_json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).unwrap_or_default()
-}
-
-/// Adds an Invalid error with the value formatted as JSON.
-pub(crate) fn invalid(path: impl Into<String>, value: &impl Serialize, why: &str, errs: &mut FieldErrors) {
-    selectors::invalid_json(errs, path, value, why);
-}
-
-/// Validates that a field is unchanged.
-pub(crate) fn immutable<T: PartialEq + Serialize>(new: &T, old: &T, path: &str, errs: &mut FieldErrors) {
-    if new != old {
-        invalid(path, new, "field is immutable", errs);
-    }
-}
-
 /// Adds a NotSupported error with the value formatted as JSON.
 pub(crate) fn not_supported(path: &str, value: &impl Serialize, supported: &[&str], errs: &mut FieldErrors) {
     let supported = supported.iter().map(|&value| value.to_owned()).collect();
-    errs.push(path, Problem::NotSupported(to_json(value), supported));
+    errs.push(path, Problem::NotSupported(serde_json::to_string(value).unwrap_or_default(), supported));
+}
+
+/// Validates the length of a list.
+pub(crate) fn max_items(length: usize, max: usize, path: impl FieldPath, errs: &mut FieldErrors) {
+    if length > max {
+        errs.push(path.to_string(), Problem::TooMany(length, max));
+    }
 }

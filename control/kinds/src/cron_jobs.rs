@@ -1,17 +1,16 @@
 //! CronJob strategy.
 
-use corten_api::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus};
+use corten_api::api::batch::v1::{CronJob, CronJobSpec};
 use corten_api::cron::{self, Schedule};
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
-use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::pods::template;
-use crate::table::{NAME, age, column, containers, number, selector, wide};
-use crate::{ColumnHead, Subresource, WriteContext, counts, jobs};
+use crate::table::{AGE, NAME, age, column, containers, number, selector, wide};
+use crate::{ColumnHead, Subresource, counts, jobs, text};
 
 /// Leaves room for the 11-character suffix of Job names.
 const MAX_NAME_LENGTH: usize = 52;
@@ -22,15 +21,7 @@ pub(crate) struct CronJobs;
 impl Kind for CronJobs {
     type Object = CronJob;
 
-    const NAMES: Names<'static> = Names {
-        group: "batch",
-        version: "v1",
-        kind: "CronJob",
-        plural: "cronjobs",
-        singular: "cronjob",
-        short: &["cj"],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> = Names { short: &["cj"], categories: &["all"], ..names_of::<CronJob>("cronjob") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
@@ -39,7 +30,7 @@ impl Kind for CronJobs {
         ColumnHead { title: "Suspend", kind: "boolean", format: "", description: "", priority: 0 },
         number("Active"),
         column("Last Schedule"),
-        column("Age"),
+        AGE,
         wide("Containers"),
         wide("Images"),
         wide("Selector"),
@@ -55,13 +46,11 @@ impl Kind for CronJobs {
         // Upstream prints this boolean as a string.
         let suspend = spec.suspend.map_or("<unset>", |suspend| if suspend { "True" } else { "False" });
         vec![
-            json!(job.metadata.name),
             spec.schedule.into(),
             spec.time_zone.unwrap_or_else(none).into(),
             suspend.into(),
             json!(status.active.map_or(0, |active| active.len())),
             status.last_schedule_time.as_ref().map_or_else(none, |last| age(Some(last), now)).into(),
-            age(job.metadata.creation_timestamp.as_ref(), now).into(),
             names.into(),
             images.into(),
             inner.selector.as_ref().map_or_else(none, selector).into(),
@@ -80,13 +69,6 @@ impl Kind for CronJobs {
         jobs::default_conditions(inner);
     }
 
-    fn prepare(new: &mut CronJob, old: Option<&CronJob>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = Some(CronJobStatus::default());
-        }
-        Ok(())
-    }
-
     fn validate(job: &CronJob, old: Option<&CronJob>, errs: &mut FieldErrors) {
         validate_spec(&job.spec, old.map(|old| &old.spec), errs);
         let name = job.metadata.name.as_deref().unwrap_or_default();
@@ -102,7 +84,7 @@ impl Kind for CronJobs {
         }
         if let Some(spec) = &new.spec.job_template.spec {
             let before = old.and_then(|old| old.spec.job_template.spec.as_ref()).map(|spec| &spec.template);
-            warnings.extend(template::warnings(&spec.template, before, "spec.jobTemplate.spec.template"));
+            warnings.extend(template::warnings(Some(&spec.template), before, "spec.jobTemplate.spec.template"));
         }
         warnings
     }
@@ -120,15 +102,11 @@ fn validate_spec(spec: &CronJobSpec, old: Option<&CronJobSpec>, errs: &mut Field
     {
         validate_time_zone(zone, errs);
     }
-    match spec.concurrency_policy.as_deref().unwrap_or_default() {
-        "" => errs.required("spec.concurrencyPolicy", ""),
-        policy if !POLICIES.contains(&policy) => errs.not_supported("spec.concurrencyPolicy", policy, &POLICIES),
-        _ => {}
-    }
+    text::required_one_of(spec.concurrency_policy.as_deref(), &POLICIES, "spec.concurrencyPolicy", errs);
     let inner = spec.job_template.spec.clone().unwrap_or_default();
     jobs::validate_spec(&inner, "spec.jobTemplate.spec", errs);
     if let Some(selector) = &inner.selector {
-        counts::invalid("spec.jobTemplate.spec.selector", selector, "`selector` will be auto-generated", errs);
+        text::invalid_value(selector, "`selector` will be auto-generated", "spec.jobTemplate.spec.selector", errs);
     }
     if inner.manual_selector == Some(true) {
         counts::not_supported("spec.jobTemplate.spec.manualSelector", &true, &["nil", "false"], errs);

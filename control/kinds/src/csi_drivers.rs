@@ -2,12 +2,12 @@
 
 use corten_api::api::storage::v1::CSIDriver;
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, boolean, column, or_none};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, boolean, column, or_none};
 use crate::{ColumnHead, text};
 
 pub(crate) struct CsiDrivers;
@@ -15,17 +15,8 @@ pub(crate) struct CsiDrivers;
 impl Kind for CsiDrivers {
     type Object = CSIDriver;
 
-    const NAMES: Names<'static> = Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "CSIDriver",
-        plural: "csidrivers",
-        singular: "csidriver",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<CSIDriver>("csidriver");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
     const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
@@ -35,24 +26,22 @@ impl Kind for CsiDrivers {
         column("TokenRequests"),
         boolean("RequiresRepublish"),
         column("Modes"),
-        column("Age"),
+        AGE,
     ];
 
-    fn cells(driver: &CSIDriver, now: Timestamp) -> Vec<Value> {
+    fn cells(driver: &CSIDriver, _now: Timestamp) -> Vec<Value> {
         let spec = &driver.spec;
         let requests = spec.token_requests.as_deref().unwrap_or_default();
         let audiences: Vec<&str> = requests.iter().map(|request| request.audience.as_str()).collect();
         let tokens = if requests.is_empty() { "<unset>".to_owned() } else { audiences.join(",") };
         let modes = spec.volume_lifecycle_modes.clone().unwrap_or_default().join(",");
         vec![
-            json!(driver.metadata.name),
             spec.attach_required.unwrap_or(true).into(),
             spec.pod_info_on_mount.unwrap_or(false).into(),
             spec.storage_capacity.unwrap_or(false).into(),
             tokens.into(),
             spec.requires_republish.unwrap_or(false).into(),
             or_none(modes).into(),
-            age(driver.metadata.creation_timestamp.as_ref(), now).into(),
         ]
     }
 

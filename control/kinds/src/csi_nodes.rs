@@ -2,13 +2,13 @@
 
 use corten_api::api::storage::v1::{CSINode, CSINodeDriver};
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column, number};
-use crate::{ColumnHead, text};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, number};
+use crate::{ColumnHead, counts, text};
 
 /// Maximum length of a driver's node ID, in bytes.
 const MAX_NODE_ID_LENGTH: usize = 192;
@@ -18,26 +18,13 @@ pub(crate) struct CsiNodes;
 impl Kind for CsiNodes {
     type Object = CSINode;
 
-    const NAMES: Names<'static> = Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "CSINode",
-        plural: "csinodes",
-        singular: "csinode",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<CSINode>("csinode");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Drivers"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Drivers"), AGE];
 
-    fn cells(node: &CSINode, now: Timestamp) -> Vec<Value> {
-        vec![
-            json!(node.metadata.name),
-            node.spec.drivers.len().into(),
-            age(node.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+    fn cells(node: &CSINode, _now: Timestamp) -> Vec<Value> {
+        vec![node.spec.drivers.len().into()]
     }
 
     fn validate(node: &CSINode, old: Option<&CSINode>, errs: &mut FieldErrors) {
@@ -73,9 +60,7 @@ fn validate_driver(driver: &CSINodeDriver, path: &str, errs: &mut FieldErrors) {
         );
     }
     let count = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count);
-    if let Some(count) = count.filter(|&count| count < 0) {
-        errs.invalid(format!("{path}.allocatable.count"), count, "must be greater than or equal to 0");
-    }
+    counts::not_negative(count, format!("{path}.allocatable.count"), errs);
     let keys = driver.topology_keys.as_deref().unwrap_or_default();
     for (index, key) in keys.iter().enumerate() {
         let path = format!("{path}.topologyKeys");

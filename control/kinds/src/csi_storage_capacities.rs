@@ -5,9 +5,9 @@ use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::selector::Labels;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::table::{NAME, column};
 use crate::{ColumnHead, quantities, text};
 
@@ -16,21 +16,12 @@ pub(crate) struct CsiStorageCapacities;
 impl Kind for CsiStorageCapacities {
     type Object = CSIStorageCapacity;
 
-    const NAMES: Names<'static> = Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "CSIStorageCapacity",
-        plural: "csistoragecapacities",
-        singular: "csistoragecapacity",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<CSIStorageCapacity>("csistoragecapacity");
     const UNCONDITIONAL_UPDATE: bool = false;
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("StorageClassName"), column("Capacity")];
 
     fn cells(capacity: &CSIStorageCapacity, _now: Timestamp) -> Vec<Value> {
         vec![
-            json!(capacity.metadata.name),
             capacity.storage_class_name.clone().into(),
             capacity.capacity.as_ref().map_or_else(|| "<unset>".to_owned(), quantities::canonical).into(),
         ]

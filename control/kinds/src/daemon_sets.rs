@@ -1,9 +1,7 @@
 //! DaemonSet strategy.
 
 use corten_api::IntOrString;
-use corten_api::api::apps::v1::{
-    DaemonSet, DaemonSetSpec, DaemonSetStatus, DaemonSetUpdateStrategy, RollingUpdateDaemonSet,
-};
+use corten_api::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, RollingUpdateDaemonSet};
 use corten_api::api::core::v1::PodTemplateSpec;
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
@@ -11,10 +9,10 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::pods::template;
-use crate::table::{NAME, age, column, containers, labels, number, selector, wide};
-use crate::{ColumnHead, Subresource, WriteContext, counts, selectors};
+use crate::table::{AGE, NAME, column, containers, labels, number, selector, wide};
+use crate::{ColumnHead, Subresource, WriteContext, counts, selectors, text};
 
 const ROLLING: &str = "RollingUpdate";
 /// Template generation: a spec field before apps/v1, an annotation in apps/v1.
@@ -25,15 +23,7 @@ pub(crate) struct DaemonSets;
 impl Kind for DaemonSets {
     type Object = DaemonSet;
 
-    const NAMES: Names<'static> = Names {
-        group: "apps",
-        version: "v1",
-        kind: "DaemonSet",
-        plural: "daemonsets",
-        singular: "daemonset",
-        short: &["ds"],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> = Names { short: &["ds"], categories: &["all"], ..names_of::<DaemonSet>("daemonset") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
@@ -43,27 +33,25 @@ impl Kind for DaemonSets {
         number("Up-to-date"),
         number("Available"),
         column("Node Selector"),
-        column("Age"),
+        AGE,
         wide("Containers"),
         wide("Images"),
         wide("Selector"),
     ];
     const GENERATION: bool = true;
 
-    fn cells(set: &DaemonSet, now: Timestamp) -> Vec<Value> {
+    fn cells(set: &DaemonSet, _now: Timestamp) -> Vec<Value> {
         let spec = set.spec.clone().unwrap_or_default();
         let status = set.status.clone().unwrap_or_default();
         let pod = spec.template.spec.as_ref();
         let (names, images) = containers(pod);
         vec![
-            json!(set.metadata.name),
             json!(status.desired_number_scheduled),
             json!(status.current_number_scheduled),
             json!(status.number_ready),
             json!(status.updated_number_scheduled.unwrap_or(0)),
             json!(status.number_available.unwrap_or(0)),
             labels(pod.and_then(|pod| pod.node_selector.as_ref())).into(),
-            age(set.metadata.creation_timestamp.as_ref(), now).into(),
             names.into(),
             images.into(),
             selector(&spec.selector).into(),
@@ -85,10 +73,7 @@ impl Kind for DaemonSets {
     fn prepare(new: &mut DaemonSet, old: Option<&DaemonSet>, _cx: &WriteContext<'_>) -> Result<(), Status> {
         let given = template_generation(new)?;
         let generation = match old {
-            None => {
-                new.status = Some(DaemonSetStatus::default());
-                given.unwrap_or(0).max(1)
-            }
+            None => given.unwrap_or(0).max(1),
             // On update, the client's value is ignored.
             Some(old) => {
                 let before = template_generation(old).ok().flatten().unwrap_or(1);
@@ -117,8 +102,7 @@ impl Kind for DaemonSets {
     }
 
     fn warnings(new: &DaemonSet, old: Option<&DaemonSet>) -> Vec<String> {
-        let Some(template) = template_of(new) else { return Vec::new() };
-        template::warnings(template, old.and_then(template_of), "spec.template")
+        template::warnings(template_of(new), old.and_then(template_of), "spec.template")
     }
 
     fn validate_status(new: &DaemonSet, old: &DaemonSet, errs: &mut FieldErrors) {
@@ -176,7 +160,7 @@ fn validate_rolling(rolling: &RollingUpdateDaemonSet, path: &str, errs: &mut Fie
         check(surge, &surge_path, errs);
     }
     match (counts::int_or_percent_value(unavailable) != 0, counts::int_or_percent_value(surge) != 0) {
-        (true, true) => counts::invalid(surge_path, surge, "may not be set when maxUnavailable is non-zero", errs),
+        (true, true) => text::invalid_value(surge, "may not be set when maxUnavailable is non-zero", &surge_path, errs),
         (false, false) => errs.required(unavailable_path, "cannot be 0 when maxSurge is 0"),
         _ => {}
     }

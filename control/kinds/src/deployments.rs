@@ -1,9 +1,7 @@
 //! Deployment strategy.
 
 use corten_api::IntOrString;
-use corten_api::api::apps::v1::{
-    Deployment, DeploymentSpec, DeploymentStatus, DeploymentStrategy, RollingUpdateDeployment,
-};
+use corten_api::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment};
 use corten_api::api::core::v1::PodTemplateSpec;
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
@@ -11,48 +9,39 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::pods::template;
-use crate::table::{NAME, age, column, containers, selector, wide};
-use crate::{ColumnHead, Subresource, WriteContext, counts};
+use crate::table::{AGE, NAME, column, containers, selector, wide};
+use crate::{ColumnHead, Subresource, WriteContext, counts, text};
 
 pub(crate) struct Deployments;
 
 impl Kind for Deployments {
     type Object = Deployment;
 
-    const NAMES: Names<'static> = Names {
-        group: "apps",
-        version: "v1",
-        kind: "Deployment",
-        plural: "deployments",
-        singular: "deployment",
-        short: &["deploy"],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> =
+        Names { short: &["deploy"], categories: &["all"], ..names_of::<Deployment>("deployment") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Ready"),
         column("Up-to-date"),
         column("Available"),
-        column("Age"),
+        AGE,
         wide("Containers"),
         wide("Images"),
         wide("Selector"),
     ];
     const GENERATION: bool = true;
 
-    fn cells(deployment: &Deployment, now: Timestamp) -> Vec<Value> {
+    fn cells(deployment: &Deployment, _now: Timestamp) -> Vec<Value> {
         let spec = deployment.spec.clone().unwrap_or_default();
         let status = deployment.status.clone().unwrap_or_default();
         let (names, images) = containers(spec.template.spec.as_ref());
         vec![
-            json!(deployment.metadata.name),
             format!("{}/{}", status.ready_replicas.unwrap_or(0), spec.replicas.unwrap_or(1)).into(),
             json!(status.updated_replicas.unwrap_or(0)),
             json!(status.available_replicas.unwrap_or(0)),
-            age(deployment.metadata.creation_timestamp.as_ref(), now).into(),
             names.into(),
             images.into(),
             selector(&spec.selector).into(),
@@ -71,13 +60,6 @@ impl Kind for Deployments {
         spec.revision_history_limit.get_or_insert(10);
         spec.progress_deadline_seconds.get_or_insert(600);
         template::default(&mut spec.template);
-    }
-
-    fn prepare(new: &mut Deployment, old: Option<&Deployment>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = Some(DeploymentStatus::default());
-        }
-        Ok(())
     }
 
     fn validate(deployment: &Deployment, old: Option<&Deployment>, errs: &mut FieldErrors) {
@@ -100,9 +82,7 @@ impl Kind for Deployments {
 
     fn warnings(new: &Deployment, old: Option<&Deployment>) -> Vec<String> {
         let mut warnings = old.map_or_else(|| template::name_warnings(&new.metadata), |_| Vec::new());
-        if let Some(template) = template_of(new) {
-            warnings.extend(template::warnings(template, old.and_then(template_of), "spec.template"));
-        }
+        warnings.extend(template::warnings(template_of(new), old.and_then(template_of), "spec.template"));
         warnings
     }
 
@@ -169,7 +149,7 @@ fn validate_rolling(rolling: &RollingUpdateDeployment, path: &str, errs: &mut Fi
     counts::validate_int_or_percent(unavailable, &unavailable_path, errs);
     counts::validate_int_or_percent(surge, &surge_path, errs);
     if counts::int_or_percent_value(unavailable) == 0 && counts::int_or_percent_value(surge) == 0 {
-        counts::invalid(&unavailable_path, unavailable, "may not be 0 when `maxSurge` is 0", errs);
+        text::invalid_value(unavailable, "may not be 0 when `maxSurge` is 0", &unavailable_path, errs);
     }
     counts::at_most_100_percent(unavailable, &unavailable_path, errs);
 }

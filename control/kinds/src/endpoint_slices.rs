@@ -10,12 +10,12 @@ use corten_api::names::Names;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::ColumnHead;
-use crate::kind::Kind;
+use crate::counts::max_items;
+use crate::kind::{Kind, names_of};
 use crate::net;
 use crate::services::{is_api_server_service, validate_endpoint_ip};
-use crate::table::{NAME, age, column, join_truncated, or_none};
-use crate::text::label_problems;
+use crate::table::{AGE, NAME, column, join_truncated, or_none};
+use crate::{ColumnHead, text};
 
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_ADDRESSES: usize = 100;
@@ -28,20 +28,12 @@ pub(crate) struct EndpointSlices;
 impl Kind for EndpointSlices {
     type Object = EndpointSlice;
 
-    const NAMES: Names<'static> = Names {
-        group: "discovery.k8s.io",
-        version: "v1",
-        kind: "EndpointSlice",
-        plural: "endpointslices",
-        singular: "endpointslice",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<EndpointSlice>("endpointslice");
     const COLUMNS: &'static [ColumnHead<'static>] =
-        &[NAME, column("AddressType"), column("Ports"), column("Endpoints"), column("Age")];
+        &[NAME, column("AddressType"), column("Ports"), column("Endpoints"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(slice: &EndpointSlice, now: Timestamp) -> Vec<Value> {
+    fn cells(slice: &EndpointSlice, _now: Timestamp) -> Vec<Value> {
         let ports: Vec<String> = slice
             .ports
             .iter()
@@ -52,13 +44,7 @@ impl Kind for EndpointSlices {
             slice.endpoints.iter().flatten().flat_map(|endpoint| endpoint.addresses.clone()).collect();
         let ports = if ports.is_empty() { "<unset>".to_owned() } else { join_truncated(&ports, 3) };
         let addresses = if addresses.is_empty() { "<unset>".to_owned() } else { join_truncated(&addresses, 3) };
-        vec![
-            json!(slice.metadata.name),
-            json!(slice.address_type),
-            ports.into(),
-            or_none(addresses).into(),
-            age(slice.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+        vec![json!(slice.address_type), ports.into(), or_none(addresses).into()]
     }
 
     fn default(slice: &mut EndpointSlice) {
@@ -70,19 +56,13 @@ impl Kind for EndpointSlices {
 
     fn validate(slice: &EndpointSlice, old: Option<&EndpointSlice>, errs: &mut FieldErrors) {
         let kinds = ["FQDN", "IPv4", "IPv6"];
-        if slice.address_type.is_empty() {
-            errs.required("addressType", "");
-        } else if !kinds.contains(&slice.address_type.as_str()) {
-            errs.not_supported("addressType", &slice.address_type, &kinds);
-        }
+        text::required_one_of(Some(&slice.address_type), &kinds, "addressType", errs);
         if old.is_some_and(|old| old.address_type != slice.address_type) {
             errs.invalid("addressType", &slice.address_type, "field is immutable");
         }
         let (endpoints, ports) =
             (slice.endpoints.as_deref().unwrap_or_default(), slice.ports.as_deref().unwrap_or_default());
-        if endpoints.len() > MAX_ENDPOINTS {
-            errs.push("endpoints", Problem::TooMany(endpoints.len(), MAX_ENDPOINTS));
-        }
+        max_items(endpoints.len(), MAX_ENDPOINTS, "endpoints", errs);
         for (index, endpoint) in endpoints.iter().enumerate() {
             self::validate_endpoint(
                 endpoint,
@@ -91,15 +71,13 @@ impl Kind for EndpointSlices {
                 errs,
             );
         }
-        if ports.len() > MAX_PORTS {
-            errs.push("ports", Problem::TooMany(ports.len(), MAX_PORTS));
-        }
+        max_items(ports.len(), MAX_PORTS, "ports", errs);
         let mut names = HashSet::new();
         for (index, port) in ports.iter().enumerate() {
             let path = |field: &str| format!("ports[{index}].{field}");
             let name = port.name.as_deref().unwrap_or_default();
             if !name.is_empty() {
-                label_problems(name).into_iter().for_each(|why| errs.invalid(path("name"), name, why));
+                text::dns_label(name, &path("name"), errs);
             }
             if !names.insert(name) {
                 errs.duplicate(path("name"), name);
@@ -109,9 +87,7 @@ impl Kind for EndpointSlices {
                 net::validate_port_number(number, &path("port"), errs);
             }
             if let Some(protocol) = &port.app_protocol {
-                label::key_problems(protocol)
-                    .into_iter()
-                    .for_each(|why| errs.invalid(path("appProtocol"), protocol, why));
+                text::qualified_name(protocol, &path("appProtocol"), errs);
             }
         }
     }
@@ -136,25 +112,19 @@ fn validate_endpoint(endpoint: &Endpoint, (family, is_api_server): (&str, bool),
             ("IPv6", _) => errs.invalid(path, address, "must be a valid IPv6 address"),
             ("FQDN", _) => {
                 let name = address.strip_suffix('.').unwrap_or(address);
-                label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(&path, address, why));
+                text::report(label::subdomain_problems(name), address, &path, errs);
             }
             _ => {}
         }
     }
     if let Some(name) = &endpoint.node_name {
-        let problems = label::subdomain_problems(name);
-        problems.into_iter().for_each(|why| errs.invalid(format!("{path}.nodeName"), name, why));
+        text::subdomain(name, format_args!("{path}.nodeName"), errs);
     }
     if let Some(name) = &endpoint.hostname {
-        label_problems(name).into_iter().for_each(|why| errs.invalid(format!("{path}.hostname"), name, why));
+        text::dns_label(name, format_args!("{path}.hostname"), errs);
     }
     let topology = endpoint.deprecated_topology.iter().flatten();
-    if topology.clone().count() > MAX_TOPOLOGY_LABELS {
-        errs.push(
-            format!("{path}.deprecatedTopology"),
-            Problem::TooMany(topology.clone().count(), MAX_TOPOLOGY_LABELS),
-        );
-    }
+    max_items(topology.clone().count(), MAX_TOPOLOGY_LABELS, format_args!("{path}.deprecatedTopology"), errs);
     crate::meta::validate_labels(topology, &format!("{path}.deprecatedTopology"), errs);
     if endpoint.deprecated_topology.as_ref().is_some_and(|map| map.contains_key("kubernetes.io/hostname")) {
         errs.invalid(
@@ -164,7 +134,5 @@ fn validate_endpoint(endpoint: &Endpoint, (family, is_api_server): (&str, bool),
         );
     }
     let zones = endpoint.hints.as_ref().and_then(|hints| hints.for_zones.as_ref()).map_or(0, Vec::len);
-    if zones > MAX_ZONE_HINTS {
-        errs.push(format!("{path}.hints.forZones"), Problem::TooMany(zones, MAX_ZONE_HINTS));
-    }
+    max_items(zones, MAX_ZONE_HINTS, format_args!("{path}.hints.forZones"), errs);
 }

@@ -2,39 +2,29 @@
 
 use corten_api::api::core::v1::{EndpointSubset, Endpoints};
 use corten_api::field::FieldErrors;
-use corten_api::label;
 use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::ColumnHead;
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::net;
 use crate::services::{is_api_server_service, validate_endpoint_ip};
-use crate::table::{NAME, age, column, join_truncated};
-use crate::text::label_problems;
+use crate::table::{AGE, NAME, column, join_truncated};
+use crate::{ColumnHead, text};
 
 pub(crate) struct EndpointsKind;
 
 impl Kind for EndpointsKind {
     type Object = Endpoints;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "Endpoints",
-        plural: "endpoints",
-        singular: "endpoints",
-        short: &["ep"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = Names { short: &["ep"], ..names_of::<Endpoints>("endpoints") };
     const STORAGE: &'static str = "services/endpoints";
     const CREATE_ON_UPDATE: bool = true;
     const DEPRECATION: Option<&'static str> =
         Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice");
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Endpoints"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Endpoints"), AGE];
 
-    fn cells(endpoints: &Endpoints, now: Timestamp) -> Vec<Value> {
+    fn cells(endpoints: &Endpoints, _now: Timestamp) -> Vec<Value> {
         let mut targets = Vec::new();
         for subset in endpoints.subsets.iter().flatten() {
             let ips = || subset.addresses.iter().flatten().map(|address| &address.ip);
@@ -43,8 +33,7 @@ impl Kind for EndpointsKind {
                 ports => targets.extend(ports.iter().flat_map(|port| ips().map(move |ip| host_port(ip, port.port)))),
             }
         }
-        let age = age(endpoints.metadata.creation_timestamp.as_ref(), now);
-        vec![json!(endpoints.metadata.name), join_truncated(&targets, 3).into(), age.into()]
+        vec![join_truncated(&targets, 3).into()]
     }
 
     fn default(endpoints: &mut Endpoints) {
@@ -84,12 +73,10 @@ fn validate_subset(subset: &EndpointSubset, is_api_server: bool, path: &str, err
                 validate_endpoint_ip(parsed, &address.ip, &format!("{path}.ip"), errs);
             }
             if let Some(name) = address.hostname.as_deref().filter(|name| !name.is_empty()) {
-                let problems = label_problems(name);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.hostname"), name, why));
+                text::dns_label(name, format_args!("{path}.hostname"), errs);
             }
             if let Some(name) = &address.node_name {
-                let problems = label::subdomain_problems(name);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.nodeName"), name, why));
+                text::subdomain(name, format_args!("{path}.nodeName"), errs);
             }
         }
     }
@@ -100,15 +87,13 @@ fn validate_subset(subset: &EndpointSubset, is_api_server: bool, path: &str, err
             "" if ports.len() > 1 => errs.required(format!("{path}.name"), ""),
             "" => {}
             name => {
-                let problems = label_problems(name);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.name"), name, why));
+                text::dns_label(name, format_args!("{path}.name"), errs);
             }
         }
         net::validate_port_number(port.port, &format!("{path}.port"), errs);
         net::validate_protocol(port.protocol.as_deref().unwrap_or_default(), &format!("{path}.protocol"), errs);
         if let Some(protocol) = &port.app_protocol {
-            let problems = label::key_problems(protocol);
-            problems.into_iter().for_each(|why| errs.invalid(format!("{path}.appProtocol"), protocol, why));
+            text::qualified_name(protocol, format_args!("{path}.appProtocol"), errs);
         }
     }
 }

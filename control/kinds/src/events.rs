@@ -9,24 +9,16 @@ use corten_api::names::Names;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::ColumnHead;
-use crate::kind::{Kind, selector_value, value_at};
+use crate::kind::{Kind, names_of, selector_value, value_at};
 use crate::table::{age, column, wide};
+use crate::{ColumnHead, text};
 
 pub(crate) struct Events;
 
 impl Kind for Events {
     type Object = Event;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "Event",
-        plural: "events",
-        singular: "event",
-        short: &["ev"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = Names { short: &["ev"], ..names_of::<Event>("event") };
     const CREATE_ON_UPDATE: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         column("Last Seen"),
@@ -129,11 +121,8 @@ fn validate_reporting_fields(event: &Event, reporter: &str, errs: &mut FieldErro
     const MAX_FIELD_LENGTH: usize = 128;
     const MAX_NOTE_LENGTH: usize = 1024;
     let controller = event.reporting_component.as_deref().unwrap_or_default();
-    if controller.is_empty() {
-        errs.required(reporter, "");
-    }
-    let problems = corten_api::label::key_problems(controller);
-    problems.into_iter().for_each(|why| errs.invalid(reporter, controller, why));
+    text::required(controller, reporter, errs);
+    text::qualified_name(controller, reporter, errs);
     for (field, text) in
         [("reportingInstance", &event.reporting_instance), ("action", &event.action), ("reason", &event.reason)]
     {

@@ -7,7 +7,7 @@ use corten_api::status::Status;
 
 use crate::conditions::ZERO_TIME;
 use crate::events::{Events, validate_event};
-use crate::kind::Erased;
+use crate::kind::{Erased, names_of};
 use crate::view::View;
 
 pub(crate) struct EventsV1;
@@ -17,15 +17,7 @@ impl View for EventsV1 {
     type Hub = Events;
 
     const HUB: &'static Erased<Events> = &Erased(Events);
-    const NAMES: Names<'static> = Names {
-        group: "events.k8s.io",
-        version: "v1",
-        kind: "Event",
-        plural: "events",
-        singular: "event",
-        short: &["ev"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = Names { short: &["ev"], ..names_of::<events::v1::Event>("event") };
     const FIELDS: Option<&'static [&'static str]> = Some(&[
         "regarding.kind",
         "regarding.namespace",

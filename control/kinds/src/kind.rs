@@ -4,23 +4,24 @@ use std::time::Duration;
 
 use corten_api::Typed;
 use corten_api::field::FieldErrors;
-use corten_api::k8s_openapi::Metadata;
+use corten_api::k8s_openapi::{ClusterResourceScope, Metadata, NamespaceResourceScope, Resource};
 use corten_api::meta::ObjectMeta;
 use corten_api::names::{Names, Scope};
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Map, Value, json};
 
+use crate::table::{AGE, NAME, age};
 use crate::{AnyKind, ColumnHead, Deletion, Operation, ProxyTarget, Row, Subresource, WriteContext, meta, net};
 
 /// A kind's declaration and strategy: defaulting, preparation and validation. The defaults suit a kind with no special
 /// behavior.
 pub(crate) trait Kind: Send + Sync + 'static {
     /// The type of its objects.
-    type Object: Typed + PartialEq + Metadata<Ty = ObjectMeta>;
+    type Object: Typed + PartialEq + Metadata<Ty = ObjectMeta, Scope: KindScope>;
 
     const NAMES: Names<'static>;
-    const SCOPE: Scope = Scope::Namespaced;
+    const SCOPE: Scope = <Self::Object as Resource>::Scope::SCOPE;
     /// Storage key prefix after `/registry/`.
     const STORAGE: &'static str = Self::NAMES.plural;
     const SUBRESOURCES: &'static [Subresource] = &[];
@@ -29,8 +30,7 @@ pub(crate) trait Kind: Send + Sync + 'static {
     const NAME_RULE: meta::NameRule = meta::NameRule::Subdomain;
     /// Whether `metadata.generation` is incremented on changes outside metadata and status.
     const GENERATION: bool = false;
-    /// Whether the status is kept on create. Otherwise it is cleared before `prepare` runs.
-    const STATUS_ON_CREATE: bool = false;
+    const INITIAL_STATUS: InitialStatus = InitialStatus::Empty;
     /// Field selectors besides metadata.name and metadata.namespace.
     const FIELDS: &'static [&'static str] = &[];
     const TIME_TO_LIVE: Option<Duration> = None;
@@ -51,8 +51,14 @@ pub(crate) trait Kind: Send + Sync + 'static {
     /// Whether a delete responds with the object instead of a `Success` status that identifies it.
     const RETURN_DELETED_OBJECT: bool = false;
 
-    /// One cell per column.
-    fn cells(object: &Self::Object, now: Timestamp) -> Vec<Value>;
+    /// Returns one cell for each column other than `NAME` and `AGE`, which show the metadata.
+    fn cells(_object: &Self::Object, _now: Timestamp) -> Vec<Value> {
+        Vec::new()
+    }
+    /// Whether the object is the default class, which the `NAME` column marks.
+    fn is_default_class(_object: &Self::Object) -> bool {
+        false
+    }
     /// Returns the reason and message of the `Completed` row condition, if the object has finished.
     fn completed(_object: &Self::Object) -> Option<(&'static str, &'static str)> {
         None
@@ -118,6 +124,33 @@ pub(crate) trait Kind: Send + Sync + 'static {
     }
 }
 
+/// Returns the names that the type of an object declares, without short names or categories.
+pub(crate) const fn names_of<K: Resource>(singular: &'static str) -> Names<'static> {
+    let (group, version, kind, plural) = (K::GROUP, K::VERSION, K::KIND, K::URL_PATH_SEGMENT);
+    Names { group, version, kind, plural, singular, short: &[], categories: &[] }
+}
+
+/// The scope that the type of an object declares, as a value.
+pub(crate) trait KindScope {
+    const SCOPE: Scope;
+}
+
+impl KindScope for ClusterResourceScope {
+    const SCOPE: Scope = Scope::Cluster;
+}
+
+impl KindScope for NamespaceResourceScope {
+    const SCOPE: Scope = Scope::Namespaced;
+}
+
+/// The status of a new object of a kind with the `/status` subresource, before `prepare` runs.
+pub(crate) enum InitialStatus {
+    Empty,
+    Absent,
+    /// The status in the request.
+    Requested,
+}
+
 /// Returns the value at a dotted field path, or null.
 pub(crate) fn value_at<'a>(object: &'a Value, path: &str) -> &'a Value {
     path.split('.').fold(object, |value, key| value.get(key).unwrap_or(&Value::Null))
@@ -163,11 +196,7 @@ impl<K: Kind> Erased<K> {
     }
 
     fn reject_if_invalid(object: &K::Object, errs: &FieldErrors) -> Result<(), Status> {
-        if errs.is_empty() {
-            return Ok(());
-        }
-        let name = object.metadata().name.as_deref().unwrap_or_default();
-        Err(Status::invalid(&K::NAMES, name, errs))
+        Status::check_fields(&K::NAMES, object.metadata().name.as_deref().unwrap_or_default(), errs)
     }
 }
 
@@ -205,7 +234,9 @@ impl<K: Kind> AnyKind for Erased<K> {
         let completed = K::completed(&object).map(
             |(reason, message)| json!([{"type": "Completed", "status": "True", "reason": reason, "message": message}]),
         );
-        Ok(Row { cells: K::cells(&object, now), conditions: completed })
+        let cells =
+            with_name_and_age(K::COLUMNS, K::cells(&object, now), object.metadata(), K::is_default_class(&object), now);
+        Ok(Row { cells, conditions: completed })
     }
 
     fn defaulted(&self, object: &Value) -> Result<Value, Status> {
@@ -218,11 +249,12 @@ impl<K: Kind> AnyKind for Erased<K> {
         match operation {
             Operation::Create => {
                 let mut new = new;
-                if has_status
-                    && !K::STATUS_ON_CREATE
-                    && let Some(map) = new.as_object_mut()
-                {
-                    map.shift_remove("status");
+                if has_status && let Some(map) = new.as_object_mut() {
+                    match K::INITIAL_STATUS {
+                        InitialStatus::Empty => drop(map.insert("status".to_owned(), json!({}))),
+                        InitialStatus::Absent => drop(map.shift_remove("status")),
+                        InitialStatus::Requested => {}
+                    }
                 }
                 let mut object = Self::typed(&new)?;
                 K::default(&mut object);
@@ -341,6 +373,26 @@ impl<K: Kind> AnyKind for Erased<K> {
     fn time_to_live(&self) -> Option<Duration> {
         K::TIME_TO_LIVE
     }
+}
+
+/// Completes a kind's own cells with those of the `NAME` and `AGE` columns.
+fn with_name_and_age(
+    columns: &[ColumnHead<'_>],
+    cells: Vec<Value>,
+    metadata: &ObjectMeta,
+    is_default: bool,
+    now: Timestamp,
+) -> Vec<Value> {
+    let mut cells = cells.into_iter();
+    let cell = |column: &ColumnHead<'_>| match *column {
+        NAME if is_default => Some(json!(format!("{} (default)", metadata.name.as_deref().unwrap_or_default()))),
+        NAME => Some(json!(metadata.name)),
+        AGE => Some(json!(age(metadata.creation_timestamp.as_ref(), now))),
+        _ => cells.next(),
+    };
+    let mut row: Vec<Value> = columns.iter().filter_map(cell).collect();
+    row.extend(cells);
+    row
 }
 
 /// Returns the old object with the status and metadata of the new one. Owner references and finalizers are kept from

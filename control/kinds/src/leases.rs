@@ -5,33 +5,25 @@ use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
-use crate::{ColumnHead, WriteContext};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, WriteContext, counts};
 
 pub(crate) struct Leases;
 
 impl Kind for Leases {
     type Object = Lease;
 
-    const NAMES: Names<'static> = Names {
-        group: "coordination.k8s.io",
-        version: "v1",
-        kind: "Lease",
-        plural: "leases",
-        singular: "lease",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<Lease>("lease");
     const UNCONDITIONAL_UPDATE: bool = false;
     const CREATE_ON_UPDATE: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Holder"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Holder"), AGE];
 
-    fn cells(lease: &Lease, now: Timestamp) -> Vec<Value> {
+    fn cells(lease: &Lease, _now: Timestamp) -> Vec<Value> {
         let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.clone()).unwrap_or_default();
-        vec![json!(lease.metadata.name), holder.into(), age(lease.metadata.creation_timestamp.as_ref(), now).into()]
+        vec![holder.into()]
     }
 
     fn prepare(new: &mut Lease, _old: Option<&Lease>, _cx: &WriteContext<'_>) -> Result<(), Status> {
@@ -49,10 +41,6 @@ impl Kind for Leases {
         {
             errs.invalid("spec.leaseDurationSeconds", seconds, "must be greater than 0");
         }
-        if let Some(count) = spec.lease_transitions
-            && count < 0
-        {
-            errs.invalid("spec.leaseTransitions", count, "must be greater than or equal to 0");
-        }
+        counts::not_negative(spec.lease_transitions, "spec.leaseTransitions", errs);
     }
 }

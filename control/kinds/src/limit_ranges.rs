@@ -9,7 +9,7 @@ use corten_api::quantity::Quantity;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::quantities::{self, ResourceList};
 use crate::table::{CREATED_AT, NAME};
 use crate::{ColumnHead, text};
@@ -21,19 +21,11 @@ pub(crate) struct LimitRanges;
 impl Kind for LimitRanges {
     type Object = LimitRange;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "LimitRange",
-        plural: "limitranges",
-        singular: "limitrange",
-        short: &["limits"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = Names { short: &["limits"], ..names_of::<LimitRange>("limitrange") };
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, CREATED_AT];
 
     fn cells(range: &LimitRange, _now: Timestamp) -> Vec<Value> {
-        vec![json!(range.metadata.name), json!(range.metadata.creation_timestamp)]
+        vec![json!(range.metadata.creation_timestamp)]
     }
 
     fn default(range: &mut LimitRange) {

@@ -7,6 +7,7 @@ use corten_api::label;
 use corten_api::meta::ObjectMeta;
 use corten_api::names::Scope;
 
+use crate::text;
 use crate::text::{invalid_value, is_label, label_problems, too_long};
 
 /// Validation rule for object names.
@@ -98,22 +99,16 @@ pub(crate) fn validate_custom(
     errs: &mut FieldErrors,
 ) {
     if let Some(prefix) = meta.generate_name.as_deref().filter(|prefix| !prefix.is_empty()) {
-        for why in name_problems(&mask_trailing_dash(prefix), rule) {
-            errs.invalid("metadata.generateName", prefix, why);
-        }
+        text::report(name_problems(&mask_trailing_dash(prefix), rule), prefix, "metadata.generateName", errs);
     }
     match meta.name.as_deref() {
         None | Some("") => errs.required("metadata.name", "name or generateName is required"),
         Some(name) => {
-            for why in name_problems(name, rule) {
-                errs.invalid("metadata.name", name, why);
-            }
+            text::report(name_problems(name, rule), name, "metadata.name", errs);
         }
     }
     if let (Scope::Namespaced, Some(namespace)) = (scope, meta.namespace.as_deref()) {
-        for why in label_problems(namespace) {
-            errs.invalid("metadata.namespace", namespace, why);
-        }
+        text::dns_label(namespace, "metadata.namespace", errs);
     }
     validate_labels(meta.labels.iter().flatten(), "metadata.labels", errs);
     validate_annotations(meta.annotations.iter().flatten(), "metadata.annotations", errs);
@@ -164,9 +159,7 @@ fn validate_finalizers(finalizers: &[String], errs: &mut FieldErrors) {
     const PATH: &str = "metadata.finalizers";
     let (orphan, foreground) = ("orphan", "foregroundDeletion");
     for finalizer in finalizers {
-        for why in label::key_problems(finalizer) {
-            errs.invalid(PATH, finalizer, why);
-        }
+        text::qualified_name(finalizer, PATH, errs);
     }
     if [orphan, foreground].iter().all(|name| finalizers.iter().any(|finalizer| finalizer == name)) {
         let why = format!("finalizer {orphan} and {foreground} cannot be both set");
@@ -191,12 +184,8 @@ pub(crate) fn validate_labels<'a>(
     errs: &mut FieldErrors,
 ) {
     for (key, value) in labels {
-        for why in label::key_problems(key) {
-            errs.invalid(path, key, why);
-        }
-        for why in label::value_problems(value) {
-            errs.invalid(path, value, why);
-        }
+        text::qualified_name(key, path, errs);
+        text::label_value(value, path, errs);
     }
 }
 
@@ -209,9 +198,7 @@ pub(crate) fn validate_annotations<'a>(
     let mut bytes = 0;
     for (key, value) in annotations {
         bytes += key.len() + value.len();
-        for why in label::key_problems(&key.to_lowercase()) {
-            errs.invalid(path, key, why);
-        }
+        text::report(label::key_problems(&key.to_lowercase()), key, path, errs);
     }
     if bytes > MAX_ANNOTATION_BYTES {
         errs.push(path, corten_api::field::Problem::TooLong(MAX_ANNOTATION_BYTES));

@@ -2,15 +2,15 @@
 
 use corten_api::api::core::v1::{Namespace, NamespaceStatus};
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::NameRule;
-use crate::table::{NAME, age, column};
-use crate::{ColumnHead, Subresource, WriteContext};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, Subresource, WriteContext, text};
 
 /// Blocks removal of a namespace until its content is deleted.
 const FINALIZER: &str = "kubernetes";
@@ -21,29 +21,16 @@ pub(crate) struct Namespaces;
 impl Kind for Namespaces {
     type Object = Namespace;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "Namespace",
-        plural: "namespaces",
-        singular: "namespace",
-        short: &["ns"],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = Names { short: &["ns"], ..names_of::<Namespace>("namespace") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Finalize];
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Status"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Status"), AGE];
     const DELETE_COLLECTION: bool = false;
     const NAME_RULE: NameRule = NameRule::Label;
     const FIELDS: &'static [&'static str] = &["status.phase"];
 
-    fn cells(namespace: &Namespace, now: Timestamp) -> Vec<Value> {
+    fn cells(namespace: &Namespace, _now: Timestamp) -> Vec<Value> {
         let phase = namespace.status.as_ref().and_then(|status| status.phase.clone());
-        vec![
-            json!(namespace.metadata.name),
-            json!(phase),
-            age(namespace.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+        vec![json!(phase)]
     }
 
     fn default(namespace: &mut Namespace) {
@@ -69,9 +56,7 @@ impl Kind for Namespaces {
     fn validate(namespace: &Namespace, _old: Option<&Namespace>, errs: &mut FieldErrors) {
         let finalizers = namespace.spec.iter().flat_map(|spec| spec.finalizers.iter().flatten());
         for (index, finalizer) in finalizers.enumerate() {
-            for why in corten_api::label::key_problems(finalizer) {
-                errs.invalid(format!("spec.finalizers[{index}]"), finalizer, why);
-            }
+            text::qualified_name(finalizer, format_args!("spec.finalizers[{index}]"), errs);
         }
     }
 

@@ -8,6 +8,8 @@ use corten_api::IntOrString;
 use corten_api::field::{FieldError, FieldErrors, Problem};
 use corten_api::label;
 
+use crate::text;
+
 pub(crate) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 pub(crate) const PORT_RANGE: &str = "must be between 1 and 65535, inclusive";
 const INVALID_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
@@ -133,16 +135,14 @@ pub(crate) fn validate_port_or_name(port: &IntOrString, path: &str, errs: &mut F
     match port {
         IntOrString::Int(number) => self::validate_port_number(*number, path, errs),
         IntOrString::String(name) => {
-            port_name_problems(name).into_iter().for_each(|why| errs.invalid(path, name, why));
+            text::report(port_name_problems(name), name, path, errs);
         }
     }
 }
 
 /// Validates a port protocol.
 pub(crate) fn validate_protocol(protocol: &str, path: &str, errs: &mut FieldErrors) {
-    if !PROTOCOLS.contains(&protocol) {
-        errs.not_supported(path, protocol, PROTOCOLS);
-    }
+    text::one_of(Some(protocol), PROTOCOLS, path, errs);
 }
 
 /// Returns the validation errors of a wildcard DNS name (`*.example.com`).
@@ -169,7 +169,7 @@ pub(crate) fn validate_domain_prefixed_path(text: &str, path: &str, errs: &mut F
     else {
         return errs.invalid(path, text, "must be a domain-prefixed path (such as \"acme.io/foo\")");
     };
-    label::subdomain_problems(domain).into_iter().for_each(|why| errs.invalid(path, domain, why));
+    text::subdomain(domain, path, errs);
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
     if !rest.bytes().all(is_allowed) {
         let why = "Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')";

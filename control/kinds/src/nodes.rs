@@ -5,15 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use corten_api::api::core::v1::{Node, NodeSpec, Taint};
 use corten_api::field::FieldErrors;
 use corten_api::ip_family::IpFamily;
-use corten_api::label;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::quantity::Quantity;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::{Kind, selector_value, value_at};
-use crate::table::{NAME, age, column, or_none, wide};
-use crate::{ColumnHead, ProxyTarget, Subresource, net};
+use crate::kind::{InitialStatus, Kind, names_of, selector_value, value_at};
+use crate::table::{AGE, NAME, column, or_none, wide};
+use crate::{ColumnHead, ProxyTarget, Subresource, net, text};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 /// Label whose value is the node's role.
@@ -24,16 +23,7 @@ pub(crate) struct Nodes;
 impl Kind for Nodes {
     type Object = Node;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "Node",
-        plural: "nodes",
-        singular: "node",
-        short: &["no"],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = Names { short: &["no"], ..names_of::<Node>("node") };
     const STORAGE: &'static str = "minions";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Proxy];
     const PROXY_TARGET: Option<ProxyTarget> = Some(ProxyTarget::Node);
@@ -41,7 +31,7 @@ impl Kind for Nodes {
         NAME,
         column("Status"),
         column("Roles"),
-        column("Age"),
+        AGE,
         column("Version"),
         wide("Internal-IP"),
         wide("External-IP"),
@@ -50,10 +40,10 @@ impl Kind for Nodes {
         wide("Container-Runtime"),
     ];
     // The kubelet registers its node with a status.
-    const STATUS_ON_CREATE: bool = true;
+    const INITIAL_STATUS: InitialStatus = InitialStatus::Requested;
     const FIELDS: &'static [&'static str] = &["spec.unschedulable"];
 
-    fn cells(node: &Node, now: Timestamp) -> Vec<Value> {
+    fn cells(node: &Node, _now: Timestamp) -> Vec<Value> {
         let status = node.status.clone().unwrap_or_default();
         let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
         let mut states = vec![match ready.map(|condition| condition.status.as_str()) {
@@ -79,10 +69,8 @@ impl Kind for Nodes {
             (version, architecture) => format!("{version} ({architecture})"),
         };
         vec![
-            json!(node.metadata.name),
             states.join(",").into(),
             or_none(roles.into_iter().collect::<Vec<_>>().join(",")).into(),
-            age(node.metadata.creation_timestamp.as_ref(), now).into(),
             info.kubelet_version.into(),
             address("InternalIP").into(),
             address("ExternalIP").into(),
@@ -173,16 +161,10 @@ fn validate_taints(taints: &[Taint], errs: &mut FieldErrors) {
     let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
     for (index, taint) in taints.iter().enumerate() {
         let path = |field: &str| format!("spec.taints[{index}].{field}");
-        for why in label::key_problems(&taint.key) {
-            errs.invalid(path("key"), &taint.key, why);
-        }
+        text::qualified_name(&taint.key, &path("key"), errs);
         let value = taint.value.as_deref().unwrap_or_default();
-        label::value_problems(value).into_iter().for_each(|why| errs.invalid(path("value"), value, why));
-        if taint.effect.is_empty() {
-            errs.required(path("effect"), "");
-        } else if !effects.contains(&taint.effect.as_str()) {
-            errs.not_supported(path("effect"), &taint.effect, &effects);
-        }
+        text::label_value(value, &path("value"), errs);
+        text::required_one_of(Some(&taint.effect), &effects, &path("effect"), errs);
         if taints[..index].iter().any(|before| before.key == taint.key && before.effect == taint.effect) {
             errs.duplicate(format!("spec.taints[{index}]"), format!("{}:{}", taint.key, taint.effect));
         }

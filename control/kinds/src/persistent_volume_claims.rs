@@ -11,31 +11,29 @@ use corten_api::quantity::Quantity;
 use corten_api::selector::Labels;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::access_modes::CLASS_ANNOTATION;
-use crate::kind::Kind;
-use crate::persistent_volumes::VOLUME_MODES;
-use crate::table::{NAME, age, column, wide};
+use crate::kind::{Kind, names_of};
+use crate::persistent_volumes::{VOLUME_MODES, validate_attributes_class_update};
+use crate::table::{AGE, NAME, column, wide};
 use crate::{ColumnHead, Subresource, WriteContext, access_modes, common_warnings, quantities, text};
 
-const RESIZE_STATUSES: [&str; 4] =
-    ["ControllerResizeInProgress", "ControllerResizeInfeasible", "NodeResizePending", "NodeResizeInProgress"];
+const RESIZE_STATUSES: [&str; 5] = [
+    "ControllerResizeInProgress",
+    "ControllerResizeInfeasible",
+    "NodeResizeInProgress",
+    "NodeResizeInfeasible",
+    "NodeResizePending",
+];
 
 pub(crate) struct PersistentVolumeClaims;
 
 impl Kind for PersistentVolumeClaims {
     type Object = PersistentVolumeClaim;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "PersistentVolumeClaim",
-        plural: "persistentvolumeclaims",
-        singular: "persistentvolumeclaim",
-        short: &["pvc"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> =
+        Names { short: &["pvc"], ..names_of::<PersistentVolumeClaim>("persistentvolumeclaim") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[
@@ -46,11 +44,11 @@ impl Kind for PersistentVolumeClaims {
         column("Access Modes"),
         column("StorageClass"),
         column("VolumeAttributesClass"),
-        column("Age"),
+        AGE,
         wide("VolumeMode"),
     ];
 
-    fn cells(claim: &PersistentVolumeClaim, now: Timestamp) -> Vec<Value> {
+    fn cells(claim: &PersistentVolumeClaim, _now: Timestamp) -> Vec<Value> {
         let spec = claim.spec.clone().unwrap_or_default();
         let status = claim.status.clone().unwrap_or_default();
         let bound = spec.volume_name.as_deref().is_some_and(|name| !name.is_empty());
@@ -62,14 +60,12 @@ impl Kind for PersistentVolumeClaims {
         let beta = claim.metadata.annotations.as_ref().and_then(|all| all.get(CLASS_ANNOTATION).cloned());
         let unset = || "<unset>".to_owned();
         vec![
-            json!(claim.metadata.name),
             if deleted { "Terminating".to_owned() } else { status.phase.unwrap_or_default() }.into(),
             spec.volume_name.unwrap_or_default().into(),
             capacity.into(),
             modes.into(),
             beta.or(spec.storage_class_name).unwrap_or_default().into(),
             spec.volume_attributes_class_name.unwrap_or_else(unset).into(),
-            age(claim.metadata.creation_timestamp.as_ref(), now).into(),
             spec.volume_mode.unwrap_or_else(unset).into(),
         ]
     }
@@ -111,29 +107,11 @@ impl Kind for PersistentVolumeClaims {
             quantities::validate_quantity(name, amount, &format!("status.capacity[{name}]"), errs);
         }
         for (name, state) in status.allocated_resource_statuses.iter().flatten() {
-            let known = RESIZE_STATUSES.contains(&state.as_str()) || state == "NodeResizeInfeasible";
-            if !known {
-                let path = format!("status.allocatedResourceStatuses[{name}]");
-                errs.not_supported(
-                    path,
-                    state,
-                    &[
-                        "ControllerResizeInProgress",
-                        "ControllerResizeInfeasible",
-                        "NodeResizeInProgress",
-                        "NodeResizeInfeasible",
-                        "NodeResizePending",
-                    ],
-                );
-            }
+            text::one_of(Some(state), &RESIZE_STATUSES, format_args!("status.allocatedResourceStatuses[{name}]"), errs);
         }
         for (name, amount) in status.allocated_resources.iter().flatten() {
             quantities::validate_quantity(name, amount, &format!("status.allocatedResources[{name}]"), errs);
         }
-    }
-
-    fn field(object: &Value, _name: &str) -> String {
-        object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
     }
 }
 
@@ -275,14 +253,6 @@ fn validate_update(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, e
         errs.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity");
     }
     text::unchanged(&spec.volume_mode, &before.volume_mode, "volumeMode", errs);
-    if let Some(old_class) = before.volume_attributes_class_name.as_deref() {
-        let path = "spec.volumeAttributesClassName";
-        match spec.volume_attributes_class_name.as_deref() {
-            None => errs.forbidden(path, "update from non-nil value to nil is forbidden"),
-            Some("") if !old_class.is_empty() => {
-                errs.forbidden(path, "update from non-nil value to an empty string is forbidden");
-            }
-            Some(_) => {}
-        }
-    }
+    let (class, old_class) = (&spec.volume_attributes_class_name, &before.volume_attributes_class_name);
+    validate_attributes_class_update(class.as_deref(), old_class.as_deref(), errs);
 }

@@ -7,41 +7,27 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column, number};
-use crate::{ColumnHead, Subresource, WriteContext, conditions, counts, selectors};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column, number};
+use crate::{ColumnHead, Subresource, WriteContext, conditions, counts, selectors, text};
 
 pub(crate) struct PodDisruptionBudgets;
 
 impl Kind for PodDisruptionBudgets {
     type Object = PodDisruptionBudget;
 
-    const NAMES: Names<'static> = Names {
-        group: "policy",
-        version: "v1",
-        kind: "PodDisruptionBudget",
-        plural: "poddisruptionbudgets",
-        singular: "poddisruptionbudget",
-        short: &["pdb"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = Names { short: &["pdb"], ..names_of::<PodDisruptionBudget>("poddisruptionbudget") };
     const UNCONDITIONAL_UPDATE: bool = false;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] =
-        &[NAME, column("Min Available"), column("Max Unavailable"), number("Allowed Disruptions"), column("Age")];
+        &[NAME, column("Min Available"), column("Max Unavailable"), number("Allowed Disruptions"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(budget: &PodDisruptionBudget, now: Timestamp) -> Vec<Value> {
+    fn cells(budget: &PodDisruptionBudget, _now: Timestamp) -> Vec<Value> {
         let spec = budget.spec.clone().unwrap_or_default();
         let allowed = budget.status.as_ref().and_then(|status| status.disruptions_allowed).unwrap_or(0);
         let cell = |value: Option<_>| value.as_ref().map_or_else(|| "N/A".to_owned(), counts::format_int_or_string);
-        vec![
-            json!(budget.metadata.name),
-            cell(spec.min_available).into(),
-            cell(spec.max_unavailable).into(),
-            json!(allowed),
-            age(budget.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+        vec![cell(spec.min_available).into(), cell(spec.max_unavailable).into(), json!(allowed)]
     }
 
     fn default(budget: &mut PodDisruptionBudget) {
@@ -68,7 +54,7 @@ impl Kind for PodDisruptionBudgets {
     fn validate(new: &PodDisruptionBudget, _old: Option<&PodDisruptionBudget>, errs: &mut FieldErrors) {
         let Some(spec) = &new.spec else { return };
         if spec.min_available.is_some() && spec.max_unavailable.is_some() {
-            counts::invalid("spec", spec, "minAvailable and maxUnavailable cannot be both set", errs);
+            text::invalid_value(spec, "minAvailable and maxUnavailable cannot be both set", "spec", errs);
         }
         for (field, value) in [("minAvailable", &spec.min_available), ("maxUnavailable", &spec.max_unavailable)] {
             if let Some(value) = value {
@@ -80,11 +66,7 @@ impl Kind for PodDisruptionBudgets {
             selectors::validate_label_selector(selector, "spec.selector", errs);
         }
         let policies = ["AlwaysAllow", "IfHealthyBudget"];
-        if let Some(policy) = &spec.unhealthy_pod_eviction_policy
-            && !policies.contains(&policy.as_str())
-        {
-            errs.not_supported("spec.unhealthyPodEvictionPolicy", policy, &policies);
-        }
+        text::one_of(spec.unhealthy_pod_eviction_policy.as_deref(), &policies, "spec.unhealthyPodEvictionPolicy", errs);
     }
 
     fn validate_status(new: &PodDisruptionBudget, _old: &PodDisruptionBudget, errs: &mut FieldErrors) {

@@ -5,9 +5,9 @@ use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::pods::template;
 use crate::table::{NAME, column, containers, labels};
 use crate::{ColumnHead, WriteContext};
@@ -17,15 +17,7 @@ pub(crate) struct PodTemplates;
 impl Kind for PodTemplates {
     type Object = PodTemplate;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "PodTemplate",
-        plural: "podtemplates",
-        singular: "podtemplate",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<PodTemplate>("podtemplate");
     const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, column("Containers"), column("Images"), column("Pod Labels")];
     const RETURN_DELETED_OBJECT: bool = true;
@@ -33,7 +25,7 @@ impl Kind for PodTemplates {
     fn cells(object: &PodTemplate, _now: Timestamp) -> Vec<Value> {
         let (names, images) = containers(object.template.as_ref().and_then(|template| template.spec.as_ref()));
         let pod_labels = object.template.as_ref().map(template::labels);
-        vec![json!(object.metadata.name), names.into(), images.into(), labels(pod_labels.as_ref()).into()]
+        vec![names.into(), images.into(), labels(pod_labels.as_ref()).into()]
     }
 
     fn default(object: &mut PodTemplate) {
@@ -52,7 +44,6 @@ impl Kind for PodTemplates {
     }
 
     fn warnings(new: &PodTemplate, old: Option<&PodTemplate>) -> Vec<String> {
-        let Some(template) = &new.template else { return Vec::new() };
-        template::warnings(template, old.and_then(|old| old.template.as_ref()), "template")
+        template::warnings(new.template.as_ref(), old.and_then(|old| old.template.as_ref()), "template")
     }
 }

@@ -2,13 +2,13 @@
 
 use corten_api::api::scheduling::v1::PriorityClass;
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, boolean, column, number};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, boolean, column, number};
 use crate::{ColumnHead, WriteContext, text};
 
 /// The highest user-definable priority.
@@ -24,25 +24,14 @@ pub(crate) struct PriorityClasses;
 impl Kind for PriorityClasses {
     type Object = PriorityClass;
 
-    const NAMES: Names<'static> = Names {
-        group: "scheduling.k8s.io",
-        version: "v1",
-        kind: "PriorityClass",
-        plural: "priorityclasses",
-        singular: "priorityclass",
-        short: &["pc"],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = Names { short: &["pc"], ..names_of::<PriorityClass>("priorityclass") };
     const COLUMNS: &'static [ColumnHead<'static>] =
-        &[NAME, number("Value"), boolean("Global-Default"), column("Age"), column("PreemptionPolicy")];
+        &[NAME, number("Value"), boolean("Global-Default"), AGE, column("PreemptionPolicy")];
 
-    fn cells(class: &PriorityClass, now: Timestamp) -> Vec<Value> {
+    fn cells(class: &PriorityClass, _now: Timestamp) -> Vec<Value> {
         vec![
-            json!(class.metadata.name),
             class.value.unwrap_or(0).into(),
             class.global_default.unwrap_or(false).into(),
-            age(class.metadata.creation_timestamp.as_ref(), now).into(),
             class.preemption_policy.clone().unwrap_or_default().into(),
         ]
     }
@@ -53,11 +42,7 @@ impl Kind for PriorityClasses {
 
     fn prepare(new: &mut PriorityClass, old: Option<&PriorityClass>, _cx: &WriteContext<'_>) -> Result<(), Status> {
         new.value.get_or_insert(0);
-        if let Some(old) = old {
-            new.metadata.generation = old.metadata.generation;
-        } else {
-            new.metadata.generation = Some(1);
-        }
+        new.metadata.generation = old.map_or(Some(1), |old| old.metadata.generation);
         Ok(())
     }
 

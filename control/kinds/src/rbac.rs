@@ -7,6 +7,7 @@ use corten_api::field::{FieldErrors, Problem};
 use serde_json::json;
 
 use crate::meta::segment_problems;
+use crate::text;
 
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -41,9 +42,7 @@ pub(crate) fn validate_rules(rules: Option<&[PolicyRule]>, namespaced: bool, err
 
 /// Defaults the API groups of `roleRef` and subjects.
 pub(crate) fn default_references(role: &mut RoleRef, subjects: Option<&mut Vec<Subject>>) {
-    if role.api_group.as_deref().is_none_or(str::is_empty) {
-        role.api_group = Some(GROUP.to_owned());
-    }
+    text::default_if_empty(&mut role.api_group, GROUP);
     for subject in subjects.into_iter().flatten() {
         if subject.api_group.as_deref().is_none_or(str::is_empty) {
             subject.api_group = ["User", "Group"].contains(&subject.kind.as_str()).then(|| GROUP.to_owned());
@@ -65,15 +64,11 @@ impl References<'_> {
         if group != GROUP {
             errs.not_supported("roleRef.apiGroup", group, &[GROUP]);
         }
-        if !kinds.contains(&role.kind.as_str()) {
-            errs.not_supported("roleRef.kind", &role.kind, kinds);
-        }
+        text::one_of(Some(&role.kind), kinds, "roleRef.kind", errs);
         if role.name.is_empty() {
             errs.required("roleRef.name", "");
         } else {
-            for why in segment_problems(&role.name) {
-                errs.invalid("roleRef.name", &role.name, why);
-            }
+            text::report(segment_problems(&role.name), &role.name, "roleRef.name", errs);
         }
         for (index, subject) in self.subjects.unwrap_or_default().iter().enumerate() {
             validate_subject(subject, index, namespaced, errs);
@@ -105,16 +100,12 @@ impl References<'_> {
 
 fn validate_subject(subject: &Subject, index: usize, namespaced: bool, errs: &mut FieldErrors) {
     let path = |field: &str| format!("subjects[{index}].{field}");
-    if subject.name.is_empty() {
-        errs.required(path("name"), "");
-    }
+    text::required(&subject.name, &path("name"), errs);
     let group = subject.api_group.as_deref().unwrap_or_default();
     match subject.kind.as_str() {
         "ServiceAccount" => {
             if !subject.name.is_empty() {
-                for why in corten_api::label::subdomain_problems(&subject.name) {
-                    errs.invalid(path("name"), &subject.name, why);
-                }
+                text::subdomain(&subject.name, &path("name"), errs);
             }
             if !group.is_empty() {
                 errs.not_supported(path("apiGroup"), group, &[""]);

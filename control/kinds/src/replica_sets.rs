@@ -1,39 +1,31 @@
 //! ReplicaSet strategy.
 
-use corten_api::api::apps::v1::{ReplicaSet, ReplicaSetSpec, ReplicaSetStatus};
+use corten_api::api::apps::v1::{ReplicaSet, ReplicaSetSpec};
 use corten_api::api::core::v1::PodTemplateSpec;
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
-use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::pods::template;
-use crate::table::{NAME, age, column, containers, number, selector, wide};
-use crate::{ColumnHead, Subresource, WriteContext, counts};
+use crate::table::{AGE, NAME, containers, number, selector, wide};
+use crate::{ColumnHead, Subresource, counts};
 
 pub(crate) struct ReplicaSets;
 
 impl Kind for ReplicaSets {
     type Object = ReplicaSet;
 
-    const NAMES: Names<'static> = Names {
-        group: "apps",
-        version: "v1",
-        kind: "ReplicaSet",
-        plural: "replicasets",
-        singular: "replicaset",
-        short: &["rs"],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> =
+        Names { short: &["rs"], categories: &["all"], ..names_of::<ReplicaSet>("replicaset") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         number("Desired"),
         number("Current"),
         number("Ready"),
-        column("Age"),
+        AGE,
         wide("Containers"),
         wide("Images"),
         wide("Selector"),
@@ -41,16 +33,14 @@ impl Kind for ReplicaSets {
     const GENERATION: bool = true;
     const FIELDS: &'static [&'static str] = &["status.replicas"];
 
-    fn cells(set: &ReplicaSet, now: Timestamp) -> Vec<Value> {
+    fn cells(set: &ReplicaSet, _now: Timestamp) -> Vec<Value> {
         let spec = set.spec.clone().unwrap_or_default();
         let status = set.status.clone().unwrap_or_default();
         let (names, images) = containers(spec.template.as_ref().and_then(|template| template.spec.as_ref()));
         vec![
-            json!(set.metadata.name),
             json!(spec.replicas.unwrap_or(1)),
             json!(status.replicas),
             json!(status.ready_replicas.unwrap_or(0)),
-            age(set.metadata.creation_timestamp.as_ref(), now).into(),
             names.into(),
             images.into(),
             selector(&spec.selector).into(),
@@ -61,13 +51,6 @@ impl Kind for ReplicaSets {
         let spec = set.spec.get_or_insert_with(ReplicaSetSpec::default);
         spec.replicas.get_or_insert(1);
         template::default(spec.template.get_or_insert_default());
-    }
-
-    fn prepare(new: &mut ReplicaSet, old: Option<&ReplicaSet>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = Some(ReplicaSetStatus::default());
-        }
-        Ok(())
     }
 
     fn validate(set: &ReplicaSet, old: Option<&ReplicaSet>, errs: &mut FieldErrors) {
@@ -82,9 +65,7 @@ impl Kind for ReplicaSets {
 
     fn warnings(new: &ReplicaSet, old: Option<&ReplicaSet>) -> Vec<String> {
         let mut warnings = old.map_or_else(|| template::name_warnings(&new.metadata), |_| Vec::new());
-        if let Some(template) = template_of(new) {
-            warnings.extend(template::warnings(template, old.and_then(template_of), "spec.template"));
-        }
+        warnings.extend(template::warnings(template_of(new), old.and_then(template_of), "spec.template"));
         warnings
     }
 

@@ -1,34 +1,24 @@
 //! ReplicationController strategy.
 
-use corten_api::api::core::v1::{
-    PodTemplateSpec, ReplicationController, ReplicationControllerSpec, ReplicationControllerStatus,
-};
+use corten_api::api::core::v1::{PodTemplateSpec, ReplicationController, ReplicationControllerSpec};
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
-use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::pods::template;
 use crate::replica_sets::validate_replicas;
-use crate::table::{NAME, age, column, containers, labels, number, wide};
-use crate::{ColumnHead, Subresource, WriteContext, counts};
+use crate::table::{AGE, NAME, containers, labels, number, wide};
+use crate::{ColumnHead, Subresource, counts};
 
 pub(crate) struct ReplicationControllers;
 
 impl Kind for ReplicationControllers {
     type Object = ReplicationController;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "ReplicationController",
-        plural: "replicationcontrollers",
-        singular: "replicationcontroller",
-        short: &["rc"],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> =
+        Names { short: &["rc"], categories: &["all"], ..names_of::<ReplicationController>("replicationcontroller") };
     const STORAGE: &'static str = "controllers";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
     const COLUMNS: &'static [ColumnHead<'static>] = &[
@@ -36,7 +26,7 @@ impl Kind for ReplicationControllers {
         number("Desired"),
         number("Current"),
         number("Ready"),
-        column("Age"),
+        AGE,
         wide("Containers"),
         wide("Images"),
         wide("Selector"),
@@ -45,16 +35,14 @@ impl Kind for ReplicationControllers {
     const FIELDS: &'static [&'static str] = &["status.replicas"];
     const ORPHAN_DEPENDENTS: bool = true;
 
-    fn cells(controller: &ReplicationController, now: Timestamp) -> Vec<Value> {
+    fn cells(controller: &ReplicationController, _now: Timestamp) -> Vec<Value> {
         let spec = controller.spec.clone().unwrap_or_default();
         let status = controller.status.clone().unwrap_or_default();
         let (names, images) = containers(spec.template.as_ref().and_then(|template| template.spec.as_ref()));
         vec![
-            json!(controller.metadata.name),
             json!(spec.replicas.unwrap_or(1)),
             json!(status.replicas),
             json!(status.ready_replicas.unwrap_or(0)),
-            age(controller.metadata.creation_timestamp.as_ref(), now).into(),
             names.into(),
             images.into(),
             labels(spec.selector.as_ref()).into(),
@@ -75,17 +63,6 @@ impl Kind for ReplicationControllers {
         spec.replicas.get_or_insert(1);
     }
 
-    fn prepare(
-        new: &mut ReplicationController,
-        old: Option<&ReplicationController>,
-        _cx: &WriteContext<'_>,
-    ) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = Some(ReplicationControllerStatus::default());
-        }
-        Ok(())
-    }
-
     fn validate(new: &ReplicationController, _old: Option<&ReplicationController>, errs: &mut FieldErrors) {
         let Some(spec) = &new.spec else { return };
         counts::not_negative(spec.min_ready_seconds, "spec.minReadySeconds", errs);
@@ -103,9 +80,7 @@ impl Kind for ReplicationControllers {
 
     fn warnings(new: &ReplicationController, old: Option<&ReplicationController>) -> Vec<String> {
         let mut warnings = old.map_or_else(|| template::name_warnings(&new.metadata), |_| Vec::new());
-        if let Some(template) = template_of(new) {
-            warnings.extend(template::warnings(template, old.and_then(template_of), "spec.template"));
-        }
+        warnings.extend(template::warnings(template_of(new), old.and_then(template_of), "spec.template"));
         warnings
     }
 

@@ -5,13 +5,12 @@
 use corten_api::api::core::v1::{ResourceQuota, ResourceQuotaSpec, ScopedResourceSelectorRequirement};
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
-use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
-use crate::{ColumnHead, Subresource, WriteContext, quantities, text};
+use crate::kind::{InitialStatus, Kind, names_of};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, Subresource, quantities, text};
 
 const SCOPES: [&str; 7] = [
     "Terminating",
@@ -31,20 +30,13 @@ pub(crate) struct ResourceQuotas;
 impl Kind for ResourceQuotas {
     type Object = ResourceQuota;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "ResourceQuota",
-        plural: "resourcequotas",
-        singular: "resourcequota",
-        short: &["quota"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = Names { short: &["quota"], ..names_of::<ResourceQuota>("resourcequota") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
+    const INITIAL_STATUS: InitialStatus = InitialStatus::Absent;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Request"), column("Limit"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Request"), column("Limit"), AGE];
 
-    fn cells(quota: &ResourceQuota, now: Timestamp) -> Vec<Value> {
+    fn cells(quota: &ResourceQuota, _now: Timestamp) -> Vec<Value> {
         let status = quota.status.clone().unwrap_or_default();
         let (mut requests, mut limits) = (Vec::new(), Vec::new());
         for (name, hard) in status.hard.iter().flatten() {
@@ -53,30 +45,15 @@ impl Kind for ResourceQuotas {
             let to = if name.starts_with("limits.") { &mut limits } else { &mut requests };
             to.push(format!("{name}: {used}/{}", quantities::canonical(hard)));
         }
-        vec![
-            json!(quota.metadata.name),
-            requests.join(", ").into(),
-            limits.join(", ").into(),
-            age(quota.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
-    }
-
-    fn prepare(new: &mut ResourceQuota, old: Option<&ResourceQuota>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = None;
-        }
-        Ok(())
+        vec![requests.join(", ").into(), limits.join(", ").into()]
     }
 
     fn validate(quota: &ResourceQuota, old: Option<&ResourceQuota>, errs: &mut FieldErrors) {
         let Some(spec) = &quota.spec else { return };
         validate_resource_list(spec.hard.as_ref(), "spec.hard", errs);
         validate_scopes(spec, errs);
-        for (index, requirement) in
-            spec.scope_selector.iter().flat_map(|selector| selector.match_expressions.iter().flatten()).enumerate()
-        {
-            // Upstream's field paths have no index here.
-            let _ = index;
+        // Upstream's field paths have no index here.
+        for requirement in spec.scope_selector.iter().flat_map(|selector| selector.match_expressions.iter().flatten()) {
             validate_scope_requirement(requirement, spec, errs);
         }
         let Some(before) = old.and_then(|old| old.spec.as_ref()) else { return };

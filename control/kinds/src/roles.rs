@@ -4,12 +4,12 @@ use corten_api::api::rbac::v1::Role;
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::ColumnHead;
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::{NameRule, segment_problems};
-use crate::rbac::{GROUP, validate_rules};
+use crate::rbac::validate_rules;
 use crate::table::{CREATED_AT, NAME, format_time};
 
 pub(crate) struct Roles;
@@ -17,21 +17,13 @@ pub(crate) struct Roles;
 impl Kind for Roles {
     type Object = Role;
 
-    const NAMES: Names<'static> = Names {
-        group: GROUP,
-        version: "v1",
-        kind: "Role",
-        plural: "roles",
-        singular: "role",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<Role>("role");
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, CREATED_AT];
     const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const CREATE_ON_UPDATE: bool = true;
 
     fn cells(role: &Role, _now: Timestamp) -> Vec<Value> {
-        vec![json!(role.metadata.name), format_time(role.metadata.creation_timestamp.as_ref()).into()]
+        vec![format_time(role.metadata.creation_timestamp.as_ref()).into()]
     }
 
     fn validate(role: &Role, _old: Option<&Role>, errs: &mut FieldErrors) {

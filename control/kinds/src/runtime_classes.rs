@@ -2,12 +2,12 @@
 
 use corten_api::api::node::v1::RuntimeClass;
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column};
 use crate::{ColumnHead, common_warnings, quantities, text};
 
 pub(crate) struct RuntimeClasses;
@@ -15,25 +15,12 @@ pub(crate) struct RuntimeClasses;
 impl Kind for RuntimeClasses {
     type Object = RuntimeClass;
 
-    const NAMES: Names<'static> = Names {
-        group: "node.k8s.io",
-        version: "v1",
-        kind: "RuntimeClass",
-        plural: "runtimeclasses",
-        singular: "runtimeclass",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<RuntimeClass>("runtimeclass");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Handler"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Handler"), AGE];
 
-    fn cells(class: &RuntimeClass, now: Timestamp) -> Vec<Value> {
-        vec![
-            json!(class.metadata.name),
-            class.handler.clone().into(),
-            age(class.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+    fn cells(class: &RuntimeClass, _now: Timestamp) -> Vec<Value> {
+        vec![class.handler.clone().into()]
     }
 
     fn warnings(class: &RuntimeClass, _old: Option<&RuntimeClass>) -> Vec<String> {

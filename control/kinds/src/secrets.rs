@@ -9,33 +9,24 @@ use corten_api::names::Names;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::ColumnHead;
 use crate::config_maps::{MAX_DATA_BYTES, validate_key};
 use crate::key_pair;
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, text};
 
 pub(crate) struct Secrets;
 
 impl Kind for Secrets {
     type Object = Secret;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "Secret",
-        plural: "secrets",
-        singular: "secret",
-        short: &[],
-        categories: &[],
-    };
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Type"), column("Data"), column("Age")];
+    const NAMES: Names<'static> = names_of::<Secret>("secret");
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Type"), column("Data"), AGE];
     const FIELDS: &'static [&'static str] = &["type"];
 
-    fn cells(secret: &Secret, now: Timestamp) -> Vec<Value> {
+    fn cells(secret: &Secret, _now: Timestamp) -> Vec<Value> {
         let count = secret.data.as_ref().map_or(0, BTreeMap::len);
-        let age = age(secret.metadata.creation_timestamp.as_ref(), now);
-        vec![json!(secret.metadata.name), json!(secret.type_), json!(count), age.into()]
+        vec![json!(secret.type_), json!(count)]
     }
 
     fn default(secret: &mut Secret) {
@@ -43,9 +34,7 @@ impl Kind for Secrets {
             let data = secret.data.get_or_insert_default();
             data.extend(texts.into_iter().map(|(key, text)| (key, ByteString(text.into_bytes()))));
         }
-        if secret.type_.as_deref().is_none_or(str::is_empty) {
-            secret.type_ = Some("Opaque".to_owned());
-        }
+        text::default_if_empty(&mut secret.type_, "Opaque");
     }
 
     fn warnings(secret: &Secret, _old: Option<&Secret>) -> Vec<String> {

@@ -3,18 +3,10 @@
 //! Wording: k8s.io/apimachinery/pkg/apis/meta/v1/validation and pkg/apis/core/validation.
 
 use corten_api::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
-use corten_api::field::{FieldErrors, Problem};
-use corten_api::label;
+use corten_api::field::FieldErrors;
 use corten_api::meta::{LabelSelector, LabelSelectorRequirement};
-use serde::Serialize;
 
-use crate::meta;
-
-/// Adds an Invalid error with the value formatted as JSON.
-pub(crate) fn invalid_json(errs: &mut FieldErrors, path: impl Into<String>, value: &impl Serialize, why: &str) {
-    let shown = serde_json::to_string(value).unwrap_or_default();
-    errs.push(path, Problem::Invalid(shown, why.to_owned()));
-}
+use crate::{meta, text};
 
 /// Validates an optional label selector.
 pub(crate) fn validate_optional(selector: Option<&LabelSelector>, path: &str, errs: &mut FieldErrors) {
@@ -44,13 +36,9 @@ fn validate_label_requirement(requirement: &LabelSelectorRequirement, path: &str
         "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
         other => errs.invalid(format!("{path}.operator"), other, "not a valid selector operator"),
     }
-    for why in label::key_problems(&requirement.key) {
-        errs.invalid(format!("{path}.key"), &requirement.key, why);
-    }
+    text::qualified_name(&requirement.key, format_args!("{path}.key"), errs);
     for (index, value) in values.iter().enumerate() {
-        for why in label::value_problems(value) {
-            errs.invalid(format!("{path}.values[{index}]"), value, why);
-        }
+        text::label_value(value, format_args!("{path}.values[{index}]"), errs);
     }
 }
 
@@ -91,9 +79,7 @@ pub(crate) fn validate_node_selector_term(term: &NodeSelectorTerm, path: &str, e
             continue;
         }
         for (index, value) in values.iter().enumerate() {
-            for why in label::subdomain_problems(value) {
-                errs.invalid(format!("{path}.values[{index}]"), value, why);
-            }
+            text::subdomain(value, format_args!("{path}.values[{index}]"), errs);
         }
     }
 }
@@ -114,7 +100,5 @@ fn validate_node_requirement(requirement: &NodeSelectorRequirement, path: &str, 
         "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
         other => errs.invalid(format!("{path}.operator"), other, "not a valid selector operator"),
     }
-    for why in label::key_problems(&requirement.key) {
-        errs.invalid(format!("{path}.key"), &requirement.key, why);
-    }
+    text::qualified_name(&requirement.key, format_args!("{path}.key"), errs);
 }

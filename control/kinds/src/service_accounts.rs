@@ -3,11 +3,9 @@
 use corten_api::api::core::v1::{ObjectReference, ServiceAccount};
 use corten_api::names::Names;
 use corten_api::status::Status;
-use corten_base::Timestamp;
-use serde_json::{Value, json};
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME};
 use crate::{ColumnHead, Subresource, WriteContext, common_warnings};
 
 pub(crate) struct ServiceAccounts;
@@ -15,22 +13,10 @@ pub(crate) struct ServiceAccounts;
 impl Kind for ServiceAccounts {
     type Object = ServiceAccount;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "ServiceAccount",
-        plural: "serviceaccounts",
-        singular: "serviceaccount",
-        short: &["sa"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = Names { short: &["sa"], ..names_of::<ServiceAccount>("serviceaccount") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Token];
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Age")];
-
-    fn cells(account: &ServiceAccount, now: Timestamp) -> Vec<Value> {
-        vec![json!(account.metadata.name), age(account.metadata.creation_timestamp.as_ref(), now).into()]
-    }
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, AGE];
 
     fn prepare(new: &mut ServiceAccount, _old: Option<&ServiceAccount>, _cx: &WriteContext<'_>) -> Result<(), Status> {
         // Secret references are local to the namespace: keep only their names.

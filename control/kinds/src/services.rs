@@ -13,10 +13,10 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::NameRule;
-use crate::table::{NAME, age, column, labels, or_none, wide};
-use crate::{Claims, ColumnHead, ProxyTarget, Subresource, WriteContext, net};
+use crate::table::{AGE, NAME, column, labels, or_none, wide};
+use crate::{Claims, ColumnHead, ProxyTarget, Subresource, WriteContext, net, text};
 
 mod cluster_ips;
 mod families;
@@ -32,33 +32,18 @@ pub(crate) struct Services;
 impl Kind for Services {
     type Object = Service;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "Service",
-        plural: "services",
-        singular: "service",
-        short: &["svc"],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> = Names { short: &["svc"], categories: &["all"], ..names_of::<Service>("service") };
     const STORAGE: &'static str = "services/specs";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Proxy];
     const PROXY_TARGET: Option<ProxyTarget> = Some(ProxyTarget::Service);
     const CREATE_ON_UPDATE: bool = true;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[
-        NAME,
-        column("Type"),
-        column("Cluster-IP"),
-        column("External-IP"),
-        column("Port(s)"),
-        column("Age"),
-        wide("Selector"),
-    ];
+    const COLUMNS: &'static [ColumnHead<'static>] =
+        &[NAME, column("Type"), column("Cluster-IP"), column("External-IP"), column("Port(s)"), AGE, wide("Selector")];
     const NAME_RULE: NameRule = NameRule::Label;
     const FIELDS: &'static [&'static str] = &["spec.clusterIP", "spec.type"];
 
-    fn cells(service: &Service, now: Timestamp) -> Vec<Value> {
+    fn cells(service: &Service, _now: Timestamp) -> Vec<Value> {
         let spec = service.spec.clone().unwrap_or_default();
         let ports: Vec<String> = spec
             .ports
@@ -73,12 +58,10 @@ impl Kind for Services {
             })
             .collect();
         vec![
-            json!(service.metadata.name),
             json!(spec.type_),
             or_none(spec.cluster_ip.clone().unwrap_or_default()).into(),
             external_ip_cell(service, &spec).into(),
             or_none(ports.join(",")).into(),
-            age(service.metadata.creation_timestamp.as_ref(), now).into(),
             labels(spec.selector.as_ref()).into(),
         ]
     }
@@ -109,9 +92,7 @@ impl Kind for Services {
         }
         if spec.type_.as_deref() != Some("ExternalName") {
             families::init_ip_families(spec, before, cx.claims.service_families(), &mut errs);
-            if !errs.is_empty() {
-                return Err(Status::invalid(&Self::NAMES, &name, &errs));
-            }
+            Status::check_fields(&Self::NAMES, &name, &errs)?;
             cluster_ips::allocate(spec, before, &name, cx.claims)?;
         }
         allocate_node_ports(spec, before, cx.claims).ok_or_else(|| exhausted(&name, "node port"))?;
@@ -152,8 +133,7 @@ impl Kind for Services {
                 _ => {}
             }
             if let Some(name) = entry.hostname.as_deref().filter(|name| !name.is_empty()) {
-                let problems = corten_api::label::subdomain_problems(name);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.hostname"), name, why));
+                text::subdomain(name, format_args!("{path}.hostname"), errs);
             }
         }
     }

@@ -11,14 +11,13 @@ use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::NameRule;
 use crate::pods::template;
-use crate::table::{NAME, age, column, containers, wide};
-use crate::text::label_problems;
-use crate::{ColumnHead, Subresource, WriteContext, counts};
+use crate::table::{AGE, NAME, column, containers, wide};
+use crate::{ColumnHead, Subresource, WriteContext, counts, text};
 
 const ROLLING: &str = "RollingUpdate";
 const FORBIDDEN_UPDATE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
@@ -28,33 +27,19 @@ pub(crate) struct StatefulSets;
 impl Kind for StatefulSets {
     type Object = StatefulSet;
 
-    const NAMES: Names<'static> = Names {
-        group: "apps",
-        version: "v1",
-        kind: "StatefulSet",
-        plural: "statefulsets",
-        singular: "statefulset",
-        short: &["sts"],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> =
+        Names { short: &["sts"], categories: &["all"], ..names_of::<StatefulSet>("statefulset") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Scale];
-    const COLUMNS: &'static [ColumnHead<'static>] =
-        &[NAME, column("Ready"), column("Age"), wide("Containers"), wide("Images")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Ready"), AGE, wide("Containers"), wide("Images")];
     const GENERATION: bool = true;
     // Pod hostnames are derived from the name.
     const NAME_RULE: NameRule = NameRule::Label;
 
-    fn cells(set: &StatefulSet, now: Timestamp) -> Vec<Value> {
+    fn cells(set: &StatefulSet, _now: Timestamp) -> Vec<Value> {
         let spec = set.spec.clone().unwrap_or_default();
         let ready = set.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0);
         let (names, images) = containers(spec.template.spec.as_ref());
-        vec![
-            json!(set.metadata.name),
-            format!("{ready}/{}", spec.replicas.unwrap_or(1)).into(),
-            age(set.metadata.creation_timestamp.as_ref(), now).into(),
-            names.into(),
-            images.into(),
-        ]
+        vec![format!("{ready}/{}", spec.replicas.unwrap_or(1)).into(), names.into(), images.into()]
     }
 
     fn default(set: &mut StatefulSet) {
@@ -99,8 +84,7 @@ impl Kind for StatefulSets {
     }
 
     fn warnings(new: &StatefulSet, old: Option<&StatefulSet>) -> Vec<String> {
-        let Some(template) = template_of(new) else { return Vec::new() };
-        template::warnings(template, old.and_then(template_of), "spec.template")
+        template::warnings(template_of(new), old.and_then(template_of), "spec.template")
     }
 
     fn validate_status(new: &StatefulSet, old: &StatefulSet, errs: &mut FieldErrors) {
@@ -175,9 +159,7 @@ fn validate_spec(spec: &StatefulSetSpec, old: Option<&StatefulSetSpec>, errs: &m
     if let Some(service) = spec.service_name.as_deref().filter(|name| !name.is_empty())
         && old.is_none()
     {
-        for why in label_problems(service) {
-            errs.invalid("spec.serviceName", service, why);
-        }
+        text::dns_label(service, "spec.serviceName", errs);
     }
     template::validate_selector(&spec.selector, errs);
     template::validate_match(&spec.selector, &spec.template, "spec.template", errs);
@@ -216,11 +198,11 @@ fn validate_strategy(strategy: &StatefulSetUpdateStrategy, errs: &mut FieldError
         ("", _) => errs.required(path, ""),
         ("OnDelete", Some(rolling)) => {
             let why = "only allowed for updateStrategy 'RollingUpdate'";
-            counts::invalid(format!("{path}.rollingUpdate"), rolling, why, errs);
+            text::invalid_value(rolling, why, format_args!("{path}.rollingUpdate"), errs);
         }
         (ROLLING, Some(rolling)) => validate_rolling(rolling, errs),
         ("OnDelete" | ROLLING, None) => {}
-        _ => counts::invalid(path, strategy, "must be 'RollingUpdate' or 'OnDelete'", errs),
+        _ => text::invalid_value(strategy, "must be 'RollingUpdate' or 'OnDelete'", path, errs),
     }
 }
 
@@ -230,7 +212,7 @@ fn validate_rolling(rolling: &RollingUpdateStatefulSetStrategy, errs: &mut Field
         let path = "spec.updateStrategy.rollingUpdate.maxUnavailable";
         counts::validate_int_or_percent(unavailable, path, errs);
         if counts::int_or_percent_value(unavailable) == 0 {
-            counts::invalid(path, unavailable, "cannot be 0", errs);
+            text::invalid_value(unavailable, "cannot be 0", path, errs);
         }
         counts::at_most_100_percent(unavailable, path, errs);
     }

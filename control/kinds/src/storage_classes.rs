@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use corten_api::api::core::v1::TopologySelectorTerm;
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column};
 use crate::{ColumnHead, text};
 
 /// Maximum number of parameters, and their maximum total size in bytes.
@@ -21,16 +21,7 @@ pub(crate) struct StorageClasses;
 impl Kind for StorageClasses {
     type Object = StorageClass;
 
-    const NAMES: Names<'static> = Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "StorageClass",
-        plural: "storageclasses",
-        singular: "storageclass",
-        short: &["sc"],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = Names { short: &["sc"], ..names_of::<StorageClass>("storageclass") };
     const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
@@ -38,22 +29,23 @@ impl Kind for StorageClasses {
         column("ReclaimPolicy"),
         column("VolumeBindingMode"),
         column("AllowVolumeExpansion"),
-        column("Age"),
+        AGE,
     ];
 
-    fn cells(class: &StorageClass, now: Timestamp) -> Vec<Value> {
-        let mut name = class.metadata.name.clone().unwrap_or_default();
-        if is_default(class) {
-            name += " (default)";
-        }
+    fn cells(class: &StorageClass, _now: Timestamp) -> Vec<Value> {
         vec![
-            name.into(),
             class.provisioner.clone().into(),
             class.reclaim_policy.clone().unwrap_or_else(|| "Delete".to_owned()).into(),
             class.volume_binding_mode.clone().unwrap_or_else(|| "Immediate".to_owned()).into(),
             class.allow_volume_expansion.unwrap_or(false).into(),
-            age(class.metadata.creation_timestamp.as_ref(), now).into(),
         ]
+    }
+
+    fn is_default_class(class: &StorageClass) -> bool {
+        let is_set =
+            |key| class.metadata.annotations.as_ref().is_some_and(|all| all.get(key).is_some_and(|it| it == "true"));
+        is_set("storageclass.kubernetes.io/is-default-class")
+            || is_set("storageclass.beta.kubernetes.io/is-default-class")
     }
 
     fn default(class: &mut StorageClass) {
@@ -65,9 +57,12 @@ impl Kind for StorageClasses {
         match class.provisioner.as_str() {
             "" => errs.required("provisioner", ""),
             provisioner => {
-                for why in corten_api::label::key_problems(&provisioner.to_lowercase()) {
-                    errs.invalid("provisioner", provisioner, why);
-                }
+                text::report(
+                    corten_api::label::key_problems(&provisioner.to_lowercase()),
+                    provisioner,
+                    "provisioner",
+                    errs,
+                );
             }
         }
         validate_parameters(class.parameters.as_ref(), errs);
@@ -89,12 +84,6 @@ impl Kind for StorageClasses {
         }
         text::unchanged(&class.volume_binding_mode, &old.volume_binding_mode, "volumeBindingMode", errs);
     }
-}
-
-fn is_default(class: &StorageClass) -> bool {
-    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"]
-        .iter()
-        .any(|key| class.metadata.annotations.as_ref().is_some_and(|all| all.get(*key).is_some_and(|v| v == "true")))
 }
 
 /// Validates provisioner parameters, which are opaque but limited in number and size.

@@ -32,6 +32,9 @@ pub(crate) const CREATED_AT: ColumnHead =
 pub(crate) const NAME: ColumnHead =
     ColumnHead { title: "Name", kind: "string", format: "name", description: "", priority: 0 };
 
+/// The time since the object was created.
+pub(crate) const AGE: ColumnHead = column("Age");
+
 /// A column that is shown with `-o wide`.
 pub(crate) const fn wide(title: &'static str) -> ColumnHead<'static> {
     ColumnHead { title, kind: "string", format: "", description: "", priority: 1 }

@@ -35,8 +35,6 @@ pub(crate) trait View: Send + Sync + 'static {
     fn hub_field(name: &'static str) -> &'static str {
         name
     }
-    /// Applies defaults specific to this version.
-    fn default(_new: &mut Self::Object) {}
     /// Validates a create or update made in this version. Runs before the hub's validation.
     fn validate(
         _new: &<Self::Hub as Kind>::Object,
@@ -67,11 +65,10 @@ impl<V: View> AnyKind for Viewed<V> {
     }
 
     fn to_stored(&self, object: Value) -> Result<Value, Status> {
-        let mut view: V::Object = V::Object::from_value(object).map_err(|error| {
+        let view: V::Object = V::Object::from_value(object).map_err(|error| {
             let (version, kind) = (V::NAMES.version, V::NAMES.kind);
             Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {error}"))
         })?;
-        V::default(&mut view);
         V::to_hub(view)?.to_value().map_err(Status::internal)
     }
 
@@ -120,9 +117,7 @@ impl<V: View> AnyKind for Viewed<V> {
         let (object, old) = (typed(&new)?, old.map(typed).transpose()?);
         let mut errs = FieldErrors::default();
         V::validate(&object, old.as_ref(), &mut errs);
-        if !errs.is_empty() {
-            return Err(Status::invalid(&V::NAMES, object.metadata().name.as_deref().unwrap_or_default(), &errs));
-        }
+        Status::check_fields(&V::NAMES, object.metadata().name.as_deref().unwrap_or_default(), &errs)?;
         V::HUB.process(new, operation, cx)
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::kind::{selector_value, value_at};
 use crate::table::{NAME, age, column, number};
-use crate::{AnyKind, ColumnHead, Deletion, Operation, Row, Subresource, WriteContext};
+use crate::{AnyKind, ColumnHead, Operation, Row, Subresource, WriteContext};
 
 /// The declaration of a kind that is not stored.
 pub struct VirtualKind {
@@ -191,32 +191,4 @@ impl AnyKind for VirtualKind {
     fn process(&self, _new: Value, _operation: Operation<'_>, _cx: &WriteContext<'_>) -> Result<Value, Status> {
         Err(Status::method_not_allowed())
     }
-
-    fn deletion(&self, _object: &Value, _grace: Option<i64>) -> Deletion {
-        Deletion::Immediate
-    }
-
-    fn mark_deleted(&self, _object: &mut Value) {}
-
-    fn blocks_deletion(&self, _object: &Value) -> bool {
-        false
-    }
-
-    fn fields(&self, _object: &Value) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn field_names(&self) -> &'static [&'static str] {
-        &[]
-    }
-
-    fn claims(&self, _object: &Value) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn scale(&self, _object: &Value) -> Option<Value> {
-        None
-    }
-
-    fn set_scale(&self, _object: &mut Value, _replicas: i64) {}
 }

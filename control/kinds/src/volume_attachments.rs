@@ -1,15 +1,14 @@
 //! VolumeAttachment strategy.
 
-use corten_api::api::storage::v1::{VolumeAttachment, VolumeAttachmentStatus};
+use corten_api::api::storage::v1::VolumeAttachment;
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::names::{Names, Scope};
-use corten_api::status::Status;
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, boolean, column};
-use crate::{ColumnHead, Subresource, WriteContext, text};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, boolean, column};
+use crate::{ColumnHead, Subresource, text};
 
 /// Maximum length of an attach or detach error message, in bytes.
 const MAX_ERROR_MESSAGE_LENGTH: usize = 1024;
@@ -19,17 +18,8 @@ pub(crate) struct VolumeAttachments;
 impl Kind for VolumeAttachments {
     type Object = VolumeAttachment;
 
-    const NAMES: Names<'static> = Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "VolumeAttachment",
-        plural: "volumeattachments",
-        singular: "volumeattachment",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<VolumeAttachment>("volumeattachment");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[
@@ -38,18 +28,16 @@ impl Kind for VolumeAttachments {
         column("PV"),
         column("Node"),
         boolean("Attached"),
-        column("Age"),
+        AGE,
     ];
 
-    fn cells(attachment: &VolumeAttachment, now: Timestamp) -> Vec<Value> {
+    fn cells(attachment: &VolumeAttachment, _now: Timestamp) -> Vec<Value> {
         let spec = &attachment.spec;
         vec![
-            json!(attachment.metadata.name),
             spec.attacher.clone().into(),
             spec.source.persistent_volume_name.clone().unwrap_or_default().into(),
             spec.node_name.clone().into(),
             attachment.status.as_ref().is_some_and(|status| status.attached).into(),
-            age(attachment.metadata.creation_timestamp.as_ref(), now).into(),
         ]
     }
 
@@ -58,17 +46,6 @@ impl Kind for VolumeAttachments {
         if let Some(spec) = &mut attachment.spec.source.inline_volume_spec {
             crate::persistent_volumes::default_source(spec);
         }
-    }
-
-    fn prepare(
-        new: &mut VolumeAttachment,
-        old: Option<&VolumeAttachment>,
-        _cx: &WriteContext<'_>,
-    ) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = Some(VolumeAttachmentStatus::default());
-        }
-        Ok(())
     }
 
     fn validate(attachment: &VolumeAttachment, old: Option<&VolumeAttachment>, errs: &mut FieldErrors) {

@@ -2,48 +2,34 @@
 
 use corten_api::api::storage::v1::VolumeAttributesClass;
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::ColumnHead;
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::storage_classes::validate_parameters;
-use crate::table::{NAME, age, column};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, text};
 
 pub(crate) struct VolumeAttributesClasses;
 
 impl Kind for VolumeAttributesClasses {
     type Object = VolumeAttributesClass;
 
-    const NAMES: Names<'static> = Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "VolumeAttributesClass",
-        plural: "volumeattributesclasses",
-        singular: "volumeattributesclass",
-        short: &["vac"],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> =
+        Names { short: &["vac"], ..names_of::<VolumeAttributesClass>("volumeattributesclass") };
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("DriverName"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("DriverName"), AGE];
 
-    fn cells(class: &VolumeAttributesClass, now: Timestamp) -> Vec<Value> {
-        vec![
-            json!(class.metadata.name),
-            class.driver_name.clone().into(),
-            age(class.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+    fn cells(class: &VolumeAttributesClass, _now: Timestamp) -> Vec<Value> {
+        vec![class.driver_name.clone().into()]
     }
 
     fn validate(class: &VolumeAttributesClass, old: Option<&VolumeAttributesClass>, errs: &mut FieldErrors) {
         match class.driver_name.as_str() {
             "" => errs.required("driverName", ""),
             name => {
-                for why in corten_api::label::key_problems(&name.to_lowercase()) {
-                    errs.invalid("driverName", name, why);
-                }
+                text::report(corten_api::label::key_problems(&name.to_lowercase()), name, "driverName", errs);
             }
         }
         if class.parameters.as_ref().is_none_or(std::collections::BTreeMap::is_empty) {

@@ -4,39 +4,33 @@ use corten_api::api::admissionregistration::v1::{
     MutatingAdmissionPolicyBinding, ParamRef, ValidatingAdmissionPolicyBinding,
 };
 use corten_api::field::FieldErrors;
-use corten_api::label;
-use corten_api::meta::ObjectMeta;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::policies;
-use super::rules::{self, one_of};
-use crate::ColumnHead;
+use super::rules::{self};
 use crate::kind::Kind;
-use crate::selectors::{self, invalid_json};
-use crate::table::{NAME, age, column};
+use crate::selectors::{self};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, text};
 
-const COLUMNS: &[ColumnHead] = &[NAME, column("PolicyName"), column("ParamRef"), column("Age")];
+const COLUMNS: &[ColumnHead] = &[NAME, column("PolicyName"), column("ParamRef"), AGE];
 
 pub(crate) struct ValidatingBindings;
 
 impl Kind for ValidatingBindings {
     type Object = ValidatingAdmissionPolicyBinding;
 
-    const NAMES: Names<'static> = policies::names(
-        "ValidatingAdmissionPolicyBinding",
-        "validatingadmissionpolicybindings",
-        "validatingadmissionpolicybinding",
-    );
+    const NAMES: Names<'static> =
+        policies::names::<ValidatingAdmissionPolicyBinding>("validatingadmissionpolicybinding");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
     const COLUMNS: &'static [ColumnHead<'static>] = COLUMNS;
     const GENERATION: bool = true;
 
-    fn cells(binding: &ValidatingAdmissionPolicyBinding, now: Timestamp) -> Vec<Value> {
+    fn cells(binding: &ValidatingAdmissionPolicyBinding, _now: Timestamp) -> Vec<Value> {
         let spec = &binding.spec;
-        cells(&binding.metadata, &spec.policy_name, spec.param_ref.as_ref(), now)
+        cells(&spec.policy_name, spec.param_ref.as_ref())
     }
 
     fn default(binding: &mut ValidatingAdmissionPolicyBinding) {
@@ -63,19 +57,14 @@ pub(crate) struct MutatingBindings;
 impl Kind for MutatingBindings {
     type Object = MutatingAdmissionPolicyBinding;
 
-    const NAMES: Names<'static> = policies::names(
-        "MutatingAdmissionPolicyBinding",
-        "mutatingadmissionpolicybindings",
-        "mutatingadmissionpolicybinding",
-    );
+    const NAMES: Names<'static> = policies::names::<MutatingAdmissionPolicyBinding>("mutatingadmissionpolicybinding");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
     const COLUMNS: &'static [ColumnHead<'static>] = COLUMNS;
     const GENERATION: bool = true;
 
-    fn cells(binding: &MutatingAdmissionPolicyBinding, now: Timestamp) -> Vec<Value> {
+    fn cells(binding: &MutatingAdmissionPolicyBinding, _now: Timestamp) -> Vec<Value> {
         let spec = binding.spec.clone().unwrap_or_default();
-        cells(&binding.metadata, spec.policy_name.as_deref().unwrap_or_default(), spec.param_ref.as_ref(), now)
+        cells(spec.policy_name.as_deref().unwrap_or_default(), spec.param_ref.as_ref())
     }
 
     fn default(binding: &mut MutatingAdmissionPolicyBinding) {
@@ -97,7 +86,7 @@ impl Kind for MutatingBindings {
     }
 }
 
-fn cells(metadata: &ObjectMeta, policy: &str, params: Option<&ParamRef>, now: Timestamp) -> Vec<Value> {
+fn cells(policy: &str, params: Option<&ParamRef>) -> Vec<Value> {
     let params = params.map_or_else(
         || "<unset>".to_owned(),
         |params| {
@@ -109,14 +98,14 @@ fn cells(metadata: &ObjectMeta, policy: &str, params: Option<&ParamRef>, now: Ti
             }
         },
     );
-    vec![json!(metadata.name), policy.into(), params.into(), age(metadata.creation_timestamp.as_ref(), now).into()]
+    vec![policy.into(), params.into()]
 }
 
 fn validate_policy_name(name: &str, errs: &mut FieldErrors) {
     if name.is_empty() {
         return errs.required("spec.policyName", "");
     }
-    label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid("spec.policyName", name, why));
+    text::subdomain(name, "spec.policyName", errs);
 }
 
 fn validate_param_ref(params: Option<&ParamRef>, errs: &mut FieldErrors) {
@@ -124,8 +113,7 @@ fn validate_param_ref(params: Option<&ParamRef>, errs: &mut FieldErrors) {
     let Some(params) = params else { return };
     let name = params.name.as_deref().unwrap_or_default();
     if !name.is_empty() {
-        let problems = crate::meta::segment_problems(name);
-        problems.into_iter().for_each(|why| errs.invalid(format!("{PATH}.name"), name, why));
+        text::report(crate::meta::segment_problems(name), name, format_args!("{PATH}.name"), errs);
         if params.selector.is_some() {
             errs.forbidden(format!("{PATH}.name"), "name and selector are mutually exclusive");
         }
@@ -140,10 +128,12 @@ fn validate_param_ref(params: Option<&ParamRef>, errs: &mut FieldErrors) {
         None if name.is_empty() => errs.required(PATH, "one of name or selector must be specified"),
         None => {}
     }
-    match params.parameter_not_found_action.as_deref() {
-        None | Some("") => errs.required(format!("{PATH}.parameterNotFoundAction"), ""),
-        Some(action) => one_of(action, &["Allow", "Deny"], &format!("{PATH}.parameterNotFoundAction"), errs),
-    }
+    text::required_one_of(
+        params.parameter_not_found_action.as_deref(),
+        &["Allow", "Deny"],
+        &format!("{PATH}.parameterNotFoundAction"),
+        errs,
+    );
 }
 
 fn validate_actions(actions: &[String], errs: &mut FieldErrors) {
@@ -153,7 +143,7 @@ fn validate_actions(actions: &[String], errs: &mut FieldErrors) {
     }
     for (index, action) in actions.iter().enumerate() {
         let path = format!("{PATH}[{index}]");
-        one_of(action, &["Audit", "Deny", "Warn"], &path, errs);
+        text::one_of(Some(action), &["Audit", "Deny", "Warn"], &path, errs);
         if actions[..index].contains(action) {
             errs.duplicate(path, action);
         }
@@ -161,6 +151,6 @@ fn validate_actions(actions: &[String], errs: &mut FieldErrors) {
     let has = |name: &str| actions.iter().any(|action| action == name);
     if has("Deny") && has("Warn") {
         let why = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
-        invalid_json(errs, PATH, &actions, why);
+        text::invalid_value(&actions, why, PATH, errs);
     }
 }

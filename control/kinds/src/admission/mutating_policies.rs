@@ -2,37 +2,30 @@
 
 use corten_api::api::admissionregistration::v1::{MutatingAdmissionPolicy, MutatingAdmissionPolicySpec, Mutation};
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use super::expressions::{ExpressionCompiler, ExpressionRole, InvalidExpressions};
 use super::policies::{self, param_cell};
-use super::rules::{self, one_of};
-use crate::ColumnHead;
+use super::rules::{self};
 use crate::kind::Kind;
-use crate::table::{NAME, age, column, number};
+use crate::table::{AGE, NAME, column, number};
+use crate::{ColumnHead, text};
 
 pub(crate) struct MutatingPolicies;
 
 impl Kind for MutatingPolicies {
     type Object = MutatingAdmissionPolicy;
 
-    const NAMES: Names<'static> =
-        policies::names("MutatingAdmissionPolicy", "mutatingadmissionpolicies", "mutatingadmissionpolicy");
+    const NAMES: Names<'static> = policies::names::<MutatingAdmissionPolicy>("mutatingadmissionpolicy");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Mutations"), column("ParamKind"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Mutations"), column("ParamKind"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(policy: &MutatingAdmissionPolicy, now: Timestamp) -> Vec<Value> {
+    fn cells(policy: &MutatingAdmissionPolicy, _now: Timestamp) -> Vec<Value> {
         let spec = policy.spec.clone().unwrap_or_default();
-        vec![
-            json!(policy.metadata.name),
-            json!(spec.mutations.map_or(0, |mutations| mutations.len())),
-            param_cell(spec.param_kind.as_ref()).into(),
-            age(policy.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+        vec![json!(spec.mutations.map_or(0, |mutations| mutations.len())), param_cell(spec.param_kind.as_ref()).into()]
     }
 
     fn default(policy: &mut MutatingAdmissionPolicy) {
@@ -46,7 +39,7 @@ impl Kind for MutatingPolicies {
         let spec = policy.spec.as_ref().unwrap_or(&empty);
         match &spec.failure_policy {
             None => errs.required("spec.failurePolicy", ""),
-            Some(given) => one_of(given, &["Fail", "Ignore"], "spec.failurePolicy", errs),
+            Some(given) => text::one_of(Some(given), &["Fail", "Ignore"], "spec.failurePolicy", errs),
         }
         policies::validate_param_kind(spec.param_kind.as_ref(), errs);
         policies::validate_constraints(spec.match_constraints.as_ref(), errs);
@@ -68,10 +61,12 @@ impl Kind for MutatingPolicies {
         for (index, mutation) in mutations.iter().enumerate() {
             self::validate_mutation(mutation, &format!("spec.mutations[{index}]"), errs);
         }
-        match spec.reinvocation_policy.as_deref() {
-            None | Some("") => errs.required("spec.reinvocationPolicy", ""),
-            Some(given) => one_of(given, &["IfNeeded", "Never"], "spec.reinvocationPolicy", errs),
-        }
+        text::required_one_of(
+            spec.reinvocation_policy.as_deref(),
+            &["IfNeeded", "Never"],
+            "spec.reinvocationPolicy",
+            errs,
+        );
         InvalidExpressions::report(spec, old.and_then(|old| old.spec.as_ref()), invalid_expressions, errs);
     }
 }

@@ -4,14 +4,16 @@ use std::collections::HashSet;
 
 use corten_api::api::admissionregistration::v1::{MatchResources, ParamKind, Variable};
 use corten_api::field::FieldErrors;
+use corten_api::k8s_openapi::Resource;
 use corten_api::names::Names;
 
 use super::rules;
+use crate::kind::names_of;
 use crate::meta::rfc_1035_problems;
+use crate::text;
 
-pub(super) const fn names(kind: &'static str, plural: &'static str, singular: &'static str) -> Names<'static> {
-    let (group, categories) = ("admissionregistration.k8s.io", &["api-extensions"]);
-    Names { group, version: "v1", kind, plural, singular, short: &[], categories }
+pub(super) const fn names<K: Resource>(singular: &'static str) -> Names<'static> {
+    Names { categories: &["api-extensions"], ..names_of::<K>(singular) }
 }
 
 /// `apiVersion/kind` of the parameters, as tables show it.
@@ -35,11 +37,14 @@ pub(super) fn validate_param_kind(kind: Option<&ParamKind>, errs: &mut FieldErro
                 let why = format!("unexpected GroupVersion string: {version}");
                 errs.invalid(format!("{PATH}.apiVersion"), version, why);
             } else if !group.is_empty() {
-                let problems = corten_api::label::subdomain_problems(group);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{PATH}.apiVersion"), version, why));
+                text::report(
+                    corten_api::label::subdomain_problems(group),
+                    version,
+                    format_args!("{PATH}.apiVersion"),
+                    errs,
+                );
             }
-            let problems = rfc_1035_problems(version_part);
-            problems.into_iter().for_each(|why| errs.invalid(format!("{PATH}.apiVersion"), version, why));
+            text::report(rfc_1035_problems(version_part), version, format_args!("{PATH}.apiVersion"), errs);
         }
     }
     match kind.kind.as_deref().unwrap_or_default() {

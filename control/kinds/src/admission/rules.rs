@@ -7,11 +7,12 @@ use std::collections::HashSet;
 use corten_api::api::admissionregistration::v1::{
     MatchCondition, MatchResources, NamedRuleWithOperations, RuleWithOperations, ServiceReference, WebhookClientConfig,
 };
-use corten_api::field::{FieldErrors, Problem};
+use corten_api::field::FieldErrors;
 use corten_api::label;
 
-use crate::net;
-use crate::selectors::{self, invalid_json};
+use crate::counts::max_items;
+use crate::selectors::{self};
+use crate::{net, text};
 
 const MAX_MATCH_CONDITIONS: usize = 64;
 
@@ -33,7 +34,7 @@ pub(super) fn default_resources(resources: &mut MatchResources) {
 pub(super) fn validate_match_resources(resources: &MatchResources, path: &str, errs: &mut FieldErrors) {
     match resources.match_policy.as_deref() {
         None => errs.required(format!("{path}.matchPolicy"), ""),
-        Some(policy) => one_of(policy, &["Equivalent", "Exact"], &format!("{path}.matchPolicy"), errs),
+        Some(policy) => text::one_of(Some(policy), &["Equivalent", "Exact"], &format!("{path}.matchPolicy"), errs),
     }
     for (field, selector) in
         [("namespaceSelector", &resources.namespace_selector), ("objectSelector", &resources.object_selector)]
@@ -65,9 +66,7 @@ fn validate_named_rule(named: &NamedRuleWithOperations, path: &str, errs: &mut F
     let mut names = HashSet::new();
     for (index, name) in named.resource_names.iter().flatten().enumerate() {
         let path = format!("{path}.resourceNames[{index}]");
-        for why in crate::meta::segment_problems(name) {
-            errs.invalid(&path, name, why);
-        }
+        text::report(crate::meta::segment_problems(name), name, &path, errs);
         if !names.insert(name) {
             errs.duplicate(path, name);
         }
@@ -80,8 +79,8 @@ pub(super) fn validate_rule(rule: &RuleWithOperations, path: &str, errs: &mut Fi
     let operations = list(&rule.operations);
     validate_wildcard_list(&operations, &format!("{path}.operations"), "operations", errs);
     for (index, operation) in operations.iter().enumerate() {
-        one_of(
-            operation,
+        text::one_of(
+            Some(operation),
             &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"],
             &format!("{path}.operations[{index}]"),
             errs,
@@ -94,9 +93,7 @@ pub(super) fn validate_rule(rule: &RuleWithOperations, path: &str, errs: &mut Fi
         errs.required(format!("{path}.apiVersions[{index}]"), "");
     }
     validate_rule_resources(&list(&rule.resources), &format!("{path}.resources"), errs);
-    if let Some(scope) = &rule.scope {
-        one_of(scope, &["*", "Cluster", "Namespaced"], &format!("{path}.scope"), errs);
-    }
+    text::one_of(rule.scope.as_deref(), &["*", "Cluster", "Namespaced"], &format!("{path}.scope"), errs);
 }
 
 fn validate_wildcard_list(list: &[String], path: &str, what: &str, errs: &mut FieldErrors) {
@@ -104,7 +101,7 @@ fn validate_wildcard_list(list: &[String], path: &str, what: &str, errs: &mut Fi
         errs.required(path, "");
     }
     if list.len() > 1 && list.iter().any(|entry| entry == "*") {
-        invalid_json(errs, path, &list, &format!("if '*' is present, must not specify other {what}"));
+        text::invalid_value(&list, &format!("if '*' is present, must not specify other {what}"), path, errs);
     }
 }
 
@@ -137,20 +134,18 @@ fn validate_rule_resources(resources: &[String], path: &str, errs: &mut FieldErr
         }
     }
     if resources.len() > 1 && resources.iter().any(|text| text == "*/*") {
-        invalid_json(errs, path, &resources, "if '*/*' is present, must not specify other resources");
+        text::invalid_value(&resources, "if '*/*' is present, must not specify other resources", path, errs);
     }
     let subresources = resources.iter().any(|text| text.contains('/'));
     if !subresources && resources.len() > 1 && resources.iter().any(|text| text == "*") {
         let why = "if '*' is present, must not specify other resources without subresources";
-        invalid_json(errs, path, &resources, why);
+        text::invalid_value(&resources, why, path, errs);
     }
 }
 
 /// Validates match conditions, without compiling their expressions.
 pub(super) fn validate_match_conditions(conditions: &[MatchCondition], path: &str, errs: &mut FieldErrors) {
-    if conditions.len() > MAX_MATCH_CONDITIONS {
-        errs.push(path, Problem::TooMany(conditions.len(), MAX_MATCH_CONDITIONS));
-    }
+    max_items(conditions.len(), MAX_MATCH_CONDITIONS, path, errs);
     let mut names = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
@@ -158,8 +153,7 @@ pub(super) fn validate_match_conditions(conditions: &[MatchCondition], path: &st
         if condition.name.is_empty() {
             errs.required(format!("{path}.name"), "");
         } else {
-            let problems = label::key_problems(&condition.name);
-            problems.into_iter().for_each(|why| errs.invalid(format!("{path}.name"), &condition.name, why));
+            text::qualified_name(&condition.name, format_args!("{path}.name"), errs);
             if !names.insert(&condition.name) {
                 errs.duplicate(format!("{path}.name"), &condition.name);
             }
@@ -171,13 +165,6 @@ pub(super) fn validate_match_conditions(conditions: &[MatchCondition], path: &st
 pub(super) fn require_expression(text: Option<&str>, path: &str, why: &str, errs: &mut FieldErrors) {
     if text.is_none_or(|text| text.trim().is_empty()) {
         errs.required(path, why);
-    }
-}
-
-/// Validates an enum value.
-pub(super) fn one_of(value: &str, supported: &[&str], path: &str, errs: &mut FieldErrors) {
-    if !supported.contains(&value) {
-        errs.not_supported(path, value, supported);
     }
 }
 

@@ -7,38 +7,35 @@ use corten_api::api::admissionregistration::v1::{
 };
 use corten_api::field::FieldErrors;
 use corten_api::label;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use super::expressions::{ExpressionCompiler, ExpressionRole, InvalidExpressions};
 use super::policies::{self, param_cell};
-use super::rules::{self, one_of};
-use crate::kind::Kind;
-use crate::table::{NAME, age, column, number};
-use crate::{ColumnHead, Subresource, WriteContext};
+use super::rules::{self};
+use crate::kind::{InitialStatus, Kind};
+use crate::table::{AGE, NAME, column, number};
+use crate::{ColumnHead, Subresource, WriteContext, text};
 
 pub(crate) struct ValidatingPolicies;
 
 impl Kind for ValidatingPolicies {
     type Object = ValidatingAdmissionPolicy;
 
-    const NAMES: Names<'static> =
-        policies::names("ValidatingAdmissionPolicy", "validatingadmissionpolicies", "validatingadmissionpolicy");
+    const NAMES: Names<'static> = policies::names::<ValidatingAdmissionPolicy>("validatingadmissionpolicy");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Validations"), column("ParamKind"), column("Age")];
+    const INITIAL_STATUS: InitialStatus = InitialStatus::Absent;
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Validations"), column("ParamKind"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(policy: &ValidatingAdmissionPolicy, now: Timestamp) -> Vec<Value> {
+    fn cells(policy: &ValidatingAdmissionPolicy, _now: Timestamp) -> Vec<Value> {
         let spec = policy.spec.clone().unwrap_or_default();
         vec![
-            json!(policy.metadata.name),
             json!(spec.validations.map_or(0, |validations| validations.len())),
             param_cell(spec.param_kind.as_ref()).into(),
-            age(policy.metadata.creation_timestamp.as_ref(), now).into(),
         ]
     }
 
@@ -46,17 +43,6 @@ impl Kind for ValidatingPolicies {
         let Some(spec) = &mut policy.spec else { return };
         spec.failure_policy.get_or_insert_with(|| "Fail".to_owned());
         spec.match_constraints.iter_mut().for_each(rules::default_resources);
-    }
-
-    fn prepare(
-        new: &mut ValidatingAdmissionPolicy,
-        old: Option<&ValidatingAdmissionPolicy>,
-        _cx: &WriteContext<'_>,
-    ) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = None;
-        }
-        Ok(())
     }
 
     fn prepare_status(
@@ -73,7 +59,7 @@ impl Kind for ValidatingPolicies {
         let spec = policy.spec.as_ref().unwrap_or(&empty);
         match &spec.failure_policy {
             None => errs.required("spec.failurePolicy", ""),
-            Some(given) => one_of(given, &["Fail", "Ignore"], "spec.failurePolicy", errs),
+            Some(given) => text::one_of(Some(given), &["Fail", "Ignore"], "spec.failurePolicy", errs),
         }
         policies::validate_param_kind(spec.param_kind.as_ref(), errs);
         policies::validate_constraints(spec.match_constraints.as_ref(), errs);
@@ -136,7 +122,7 @@ fn validate_validation(validation: &Validation, path: &str, errs: &mut FieldErro
     }
     if let Some(reason) = validation.reason.as_deref().filter(|reason| !reason.is_empty()) {
         let known = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
-        one_of(reason, &known, &format!("{path}.reason"), errs);
+        text::one_of(Some(reason), &known, &format!("{path}.reason"), errs);
     }
 }
 
@@ -154,7 +140,7 @@ fn validate_audit_annotations(annotations: &[AuditAnnotation], policy: &str, err
         } else {
             // In the audit log, the key is prefixed with the policy name.
             let problems = label::key_problems(&format!("{policy}/{}", annotation.key));
-            problems.into_iter().for_each(|why| errs.invalid(format!("{path}.key"), &annotation.key, why));
+            text::report(problems, &annotation.key, format_args!("{path}.key"), errs);
             if !keys.insert(&annotation.key) {
                 errs.duplicate(format!("{path}.key"), &annotation.key);
             }

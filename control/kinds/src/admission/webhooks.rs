@@ -9,42 +9,35 @@ use corten_api::api::admissionregistration::v1::{
     ValidatingWebhookConfiguration, WebhookClientConfig,
 };
 use corten_api::field::FieldErrors;
-use corten_api::label;
 use corten_api::meta::LabelSelector;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use super::expressions::InvalidExpressions;
-use super::rules::{self, one_of};
-use crate::ColumnHead;
+use super::policies;
+use super::rules::{self};
 use crate::kind::Kind;
 use crate::meta::rfc_1035_problems;
-use crate::selectors::{self, invalid_json};
-use crate::table::{NAME, age, column, number};
+use crate::selectors::{self};
+use crate::table::{AGE, NAME, number};
+use crate::{ColumnHead, text};
 
 const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
-
-const fn names(kind: &'static str, plural: &'static str, singular: &'static str) -> Names<'static> {
-    let (group, categories) = ("admissionregistration.k8s.io", &["api-extensions"]);
-    Names { group, version: "v1", kind, plural, singular, short: &[], categories }
-}
 
 pub(crate) struct ValidatingWebhooks;
 
 impl Kind for ValidatingWebhooks {
     type Object = ValidatingWebhookConfiguration;
 
-    const NAMES: Names<'static> =
-        names("ValidatingWebhookConfiguration", "validatingwebhookconfigurations", "validatingwebhookconfiguration");
+    const NAMES: Names<'static> = policies::names::<ValidatingWebhookConfiguration>("validatingwebhookconfiguration");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Webhooks"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Webhooks"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(config: &ValidatingWebhookConfiguration, now: Timestamp) -> Vec<Value> {
+    fn cells(config: &ValidatingWebhookConfiguration, _now: Timestamp) -> Vec<Value> {
         let count = config.webhooks.as_ref().map_or(0, Vec::len);
-        vec![json!(config.metadata.name), json!(count), age(config.metadata.creation_timestamp.as_ref(), now).into()]
+        vec![json!(count)]
     }
 
     fn default(config: &mut ValidatingWebhookConfiguration) {
@@ -73,16 +66,14 @@ pub(crate) struct MutatingWebhooks;
 impl Kind for MutatingWebhooks {
     type Object = MutatingWebhookConfiguration;
 
-    const NAMES: Names<'static> =
-        names("MutatingWebhookConfiguration", "mutatingwebhookconfigurations", "mutatingwebhookconfiguration");
+    const NAMES: Names<'static> = policies::names::<MutatingWebhookConfiguration>("mutatingwebhookconfiguration");
     const UNCONDITIONAL_UPDATE: bool = false;
-    const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Webhooks"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Webhooks"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(config: &MutatingWebhookConfiguration, now: Timestamp) -> Vec<Value> {
+    fn cells(config: &MutatingWebhookConfiguration, _now: Timestamp) -> Vec<Value> {
         let count = config.webhooks.as_ref().map_or(0, Vec::len);
-        vec![json!(config.metadata.name), json!(count), age(config.metadata.creation_timestamp.as_ref(), now).into()]
+        vec![json!(count)]
     }
 
     fn default(config: &mut MutatingWebhookConfiguration) {
@@ -106,9 +97,12 @@ impl Kind for MutatingWebhooks {
             let path = format!("webhooks[{index}]");
             let mut copy = webhook.clone();
             mutating_mut(&mut copy).validate(&path, &mut names, errs);
-            if let Some(policy) = &webhook.reinvocation_policy {
-                one_of(policy, &["IfNeeded", "Never"], &format!("{path}.reinvocationPolicy"), errs);
-            }
+            text::one_of(
+                webhook.reinvocation_policy.as_deref(),
+                &["IfNeeded", "Never"],
+                &format!("{path}.reinvocationPolicy"),
+                errs,
+            );
         }
     }
 }
@@ -190,15 +184,11 @@ impl Webhook<'_> {
         for (index, rule) in self.rules.iter().flatten().enumerate() {
             rules::validate_rule(rule, &format!("{path}.rules[{index}]"), errs);
         }
-        if let Some(policy) = &self.failure_policy {
-            one_of(policy, &["Fail", "Ignore"], &format!("{path}.failurePolicy"), errs);
-        }
-        if let Some(policy) = &self.match_policy {
-            one_of(policy, &["Equivalent", "Exact"], &format!("{path}.matchPolicy"), errs);
-        }
+        text::one_of(self.failure_policy.as_deref(), &["Fail", "Ignore"], &format!("{path}.failurePolicy"), errs);
+        text::one_of(self.match_policy.as_deref(), &["Equivalent", "Exact"], &format!("{path}.matchPolicy"), errs);
         match self.side_effects.as_str() {
             "" => errs.required(format!("{path}.sideEffects"), "must specify one of None, NoneOnDryRun"),
-            given => one_of(given, &["None", "NoneOnDryRun"], &format!("{path}.sideEffects"), errs),
+            given => text::one_of(Some(given), &["None", "NoneOnDryRun"], &format!("{path}.sideEffects"), errs),
         }
         if let Some(seconds) = self.timeout.filter(|seconds| !(1..=30).contains(seconds)) {
             let why = "the timeout value must be between 1 and 30 seconds";
@@ -221,7 +211,7 @@ fn validate_fully_qualified_name(name: &str, path: &str, errs: &mut FieldErrors)
     if name.is_empty() {
         return errs.required(path, "");
     }
-    label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(path, name, why));
+    text::subdomain(name, path, errs);
     if name.split('.').count() < 3 {
         errs.invalid(path, name, "should be a domain with at least three segments separated by dots");
     }
@@ -238,9 +228,9 @@ fn validate_review_versions(versions: &[String], path: &str, errs: &mut FieldErr
         if !seen.insert(version) {
             errs.invalid(&path, version, "duplicate version");
         }
-        rfc_1035_problems(version).into_iter().for_each(|why| errs.invalid(&path, version, why));
+        text::report(rfc_1035_problems(version), version, &path, errs);
     }
     if !versions.iter().any(|version| VERSIONS.contains(&version.as_str())) {
-        invalid_json(errs, path, &versions, &format!("must include at least one of {known}"));
+        text::invalid_value(&versions, &format!("must include at least one of {known}"), path, errs);
     }
 }

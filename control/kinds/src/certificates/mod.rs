@@ -6,18 +6,16 @@ mod request;
 mod signers;
 mod validate;
 
-use corten_api::api::certificates::v1::{
-    CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestStatus,
-};
+use corten_api::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use corten_api::field::FieldErrors;
 use corten_api::meta::{ObjectMeta, Time};
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
-use crate::table::{NAME, age, column, human_duration};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column, human_duration};
 use crate::{ColumnHead, Subresource, WriteContext};
 
 const APPROVED: &str = "Approved";
@@ -29,28 +27,14 @@ pub(crate) struct SigningRequests;
 impl Kind for SigningRequests {
     type Object = CertificateSigningRequest;
 
-    const NAMES: Names<'static> = Names {
-        group: "certificates.k8s.io",
-        version: "v1",
-        kind: "CertificateSigningRequest",
-        plural: "certificatesigningrequests",
-        singular: "certificatesigningrequest",
-        short: &["csr"],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> =
+        Names { short: &["csr"], ..names_of::<CertificateSigningRequest>("certificatesigningrequest") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status, Subresource::Approval];
-    const COLUMNS: &'static [ColumnHead<'static>] = &[
-        NAME,
-        column("Age"),
-        column("SignerName"),
-        column("Requestor"),
-        column("RequestedDuration"),
-        column("Condition"),
-    ];
+    const COLUMNS: &'static [ColumnHead<'static>] =
+        &[NAME, AGE, column("SignerName"), column("Requestor"), column("RequestedDuration"), column("Condition")];
     const FIELDS: &'static [&'static str] = &["spec.signerName"];
 
-    fn cells(csr: &CertificateSigningRequest, now: Timestamp) -> Vec<Value> {
+    fn cells(csr: &CertificateSigningRequest, _now: Timestamp) -> Vec<Value> {
         let spec = &csr.spec;
         let seconds = spec.expiration_seconds.map_or_else(|| "<none>".to_owned(), |s| human_duration(i64::from(s)));
         let has = |kind: &str| conditions(csr).iter().any(|condition| condition.type_ == kind);
@@ -67,14 +51,7 @@ impl Kind for SigningRequests {
         if !certificate(csr).is_empty() {
             state.push_str(",Issued");
         }
-        vec![
-            json!(csr.metadata.name),
-            age(csr.metadata.creation_timestamp.as_ref(), now).into(),
-            json!(spec.signer_name),
-            json!(spec.username.as_deref().unwrap_or_default()),
-            seconds.into(),
-            state.into(),
-        ]
+        vec![json!(spec.signer_name), json!(spec.username.as_deref().unwrap_or_default()), seconds.into(), state.into()]
     }
 
     fn prepare(
@@ -87,7 +64,6 @@ impl Kind for SigningRequests {
             new.spec = old.spec.clone();
             return Ok(());
         }
-        new.status = Some(CertificateSigningRequestStatus::default());
         let spec = &mut new.spec;
         (spec.username, spec.uid, spec.groups, spec.extra) = (None, None, None, None);
         if let Some(user) = cx.user {

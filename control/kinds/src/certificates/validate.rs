@@ -7,7 +7,7 @@ use corten_api::field::{FieldErrors, Problem};
 use corten_api::label;
 
 use super::{APPROVED, DENIED, FAILED, request};
-use crate::selectors::invalid_json;
+use crate::text;
 
 /// Supported key usages.
 const USAGES: [&str; 23] = [
@@ -106,9 +106,7 @@ pub(super) fn conditions(csr: &CertificateSigningRequest, errs: &mut FieldErrors
     let all = super::conditions(csr);
     for (index, condition) in all.iter().enumerate() {
         let path = format!("{PATH}[{index}]");
-        if condition.type_.is_empty() {
-            errs.required(format!("{path}.type"), "");
-        }
+        text::required(&condition.type_, format_args!("{path}.type"), errs);
         let decided = [APPROVED, DENIED, FAILED].contains(&condition.type_.as_str());
         match condition.status.as_str() {
             "" => errs.required(format!("{path}.status"), ""),
@@ -178,7 +176,12 @@ pub(super) fn approval(new: &CertificateSigningRequest, old: &CertificateSigning
                 errs.forbidden("status.conditions", why);
             }
             Some(after) if kind == FAILED && after != before => {
-                invalid_json(errs, "status.conditions", after, "updates may not modify a condition of type \"Failed\"");
+                text::invalid_value(
+                    after,
+                    "updates may not modify a condition of type \"Failed\"",
+                    "status.conditions",
+                    errs,
+                );
             }
             _ => {}
         }

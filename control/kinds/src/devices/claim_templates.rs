@@ -3,12 +3,10 @@
 use corten_api::api::resource::v1::ResourceClaimTemplate;
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
-use corten_base::Timestamp;
-use serde_json::{Value, json};
 
 use super::requests;
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME};
 use crate::{ColumnHead, meta, text};
 
 pub(crate) struct ResourceClaimTemplates;
@@ -16,21 +14,9 @@ pub(crate) struct ResourceClaimTemplates;
 impl Kind for ResourceClaimTemplates {
     type Object = ResourceClaimTemplate;
 
-    const NAMES: Names<'static> = Names {
-        group: "resource.k8s.io",
-        version: "v1",
-        kind: "ResourceClaimTemplate",
-        plural: "resourceclaimtemplates",
-        singular: "resourceclaimtemplate",
-        short: &[],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = names_of::<ResourceClaimTemplate>("resourceclaimtemplate");
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Age")];
-
-    fn cells(template: &ResourceClaimTemplate, now: Timestamp) -> Vec<Value> {
-        vec![json!(template.metadata.name), age(template.metadata.creation_timestamp.as_ref(), now).into()]
-    }
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, AGE];
 
     fn default(template: &mut ResourceClaimTemplate) {
         template.spec.spec.devices.iter_mut().for_each(requests::default);

@@ -2,13 +2,12 @@
 
 use corten_api::api::resource::v1::DeviceClass;
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
-use corten_base::Timestamp;
-use serde_json::{Value, json};
+use corten_api::names::Names;
 
-use super::{MAX_ITEMS, max_items, requests};
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
+use super::{MAX_ITEMS, requests};
+use crate::counts::max_items;
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME};
 use crate::{ColumnHead, quantities, text};
 
 pub(crate) struct DeviceClasses;
@@ -16,23 +15,10 @@ pub(crate) struct DeviceClasses;
 impl Kind for DeviceClasses {
     type Object = DeviceClass;
 
-    const NAMES: Names<'static> = Names {
-        group: "resource.k8s.io",
-        version: "v1",
-        kind: "DeviceClass",
-        plural: "deviceclasses",
-        singular: "deviceclass",
-        short: &[],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = names_of::<DeviceClass>("deviceclass");
     const GENERATION: bool = true;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Age")];
-
-    fn cells(class: &DeviceClass, now: Timestamp) -> Vec<Value> {
-        vec![json!(class.metadata.name), age(class.metadata.creation_timestamp.as_ref(), now).into()]
-    }
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, AGE];
 
     fn validate(class: &DeviceClass, _old: Option<&DeviceClass>, errs: &mut FieldErrors) {
         requests::validate_selectors(class.spec.selectors.as_ref(), "spec.selectors", errs);

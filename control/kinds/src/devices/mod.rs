@@ -14,7 +14,7 @@ mod status;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-use corten_api::field::{FieldErrors, Problem};
+use corten_api::field::FieldErrors;
 
 pub(crate) use claim_templates::ResourceClaimTemplates;
 pub(crate) use claims::ResourceClaims;
@@ -25,13 +25,6 @@ pub(crate) use slices::ResourceSlices;
 const MAX_ITEMS: usize = 32;
 /// Maximum size of a CEL expression or of opaque driver parameters, in bytes.
 const MAX_BYTES: usize = 10 << 10;
-
-/// Validates a list's length.
-fn max_items(length: usize, max: usize, path: &str, errs: &mut FieldErrors) {
-    if length > max {
-        errs.push(path, Problem::TooMany(length, max));
-    }
-}
 
 /// Adds a Duplicate error for each entry that repeats an earlier one.
 fn no_duplicates<T: Ord + Debug>(

@@ -7,7 +7,8 @@ use corten_api::api::resource::v1::{
 };
 use corten_api::field::{FieldErrors, Problem};
 
-use super::{MAX_BYTES, MAX_ITEMS, max_items, names, no_duplicates};
+use super::{MAX_BYTES, MAX_ITEMS, names, no_duplicates};
+use crate::counts::max_items;
 use crate::text;
 
 /// Maximum numbers of subrequests and of tolerations in one request.

@@ -3,16 +3,17 @@
 use corten_api::api::resource::v1::{Device, DeviceAttribute, DeviceTaint, ResourceSlice, ResourceSliceSpec};
 use corten_api::field::{FieldErrors, Problem};
 use corten_api::meta::Time;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::requests::EFFECTS;
 use super::status::validate_binding_conditions;
-use super::{MAX_ITEMS, max_items, names, no_duplicates};
-use crate::kind::Kind;
-use crate::table::{NAME, age, column};
+use super::{MAX_ITEMS, names, no_duplicates};
+use crate::counts::max_items;
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column};
 use crate::{ColumnHead, WriteContext, selectors, text};
 
 /// Maximum devices per slice: in general, and if any device has taints or consumes counters.
@@ -27,29 +28,17 @@ pub(crate) struct ResourceSlices;
 impl Kind for ResourceSlices {
     type Object = ResourceSlice;
 
-    const NAMES: Names<'static> = Names {
-        group: "resource.k8s.io",
-        version: "v1",
-        kind: "ResourceSlice",
-        plural: "resourceslices",
-        singular: "resourceslice",
-        short: &[],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = names_of::<ResourceSlice>("resourceslice");
     const GENERATION: bool = true;
     const RETURN_DELETED_OBJECT: bool = true;
-    const COLUMNS: &'static [ColumnHead<'static>] =
-        &[NAME, column("Node"), column("Driver"), column("Pool"), column("Age")];
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Node"), column("Driver"), column("Pool"), AGE];
     const FIELDS: &'static [&'static str] = &["spec.nodeName", "spec.driver"];
 
-    fn cells(slice: &ResourceSlice, now: Timestamp) -> Vec<Value> {
+    fn cells(slice: &ResourceSlice, _now: Timestamp) -> Vec<Value> {
         vec![
-            json!(slice.metadata.name),
             slice.spec.node_name.clone().unwrap_or_default().into(),
             slice.spec.driver.clone().into(),
             slice.spec.pool.name.clone().into(),
-            age(slice.metadata.creation_timestamp.as_ref(), now).into(),
         ]
     }
 
@@ -248,10 +237,7 @@ fn validate_taint(taint: &DeviceTaint, path: &str, errs: &mut FieldErrors) {
     if let Some(value) = taint.value.as_deref().filter(|value| !value.is_empty()) {
         text::label_value(value, &format!("{path}.value"), errs);
     }
-    match taint.effect.as_str() {
-        "" => errs.required(format!("{path}.effect"), ""),
-        effect => text::one_of(Some(effect), &EFFECTS, &format!("{path}.effect"), errs),
-    }
+    text::required_one_of(Some(&taint.effect), &EFFECTS, &format!("{path}.effect"), errs);
 }
 
 /// Whether text is a version as semver.org defines it.

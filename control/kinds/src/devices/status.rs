@@ -6,7 +6,8 @@ use corten_api::api::resource::v1::{AllocatedDeviceStatus, AllocationResult, Res
 use corten_api::field::{FieldErrors, Problem};
 
 use super::requests::{RequestNames, validate_configuration, validate_raw_extension};
-use super::{MAX_ITEMS, max_items, names, no_duplicates};
+use super::{MAX_ITEMS, names, no_duplicates};
+use crate::counts::max_items;
 use crate::{selectors, text};
 
 /// Maximum consumers per claim, and binding conditions per device.
@@ -78,10 +79,7 @@ fn validate_allocation(allocation: &AllocationResult, requests: &RequestNames<'_
     let config = devices.config.unwrap_or_default();
     for (index, config) in config.iter().enumerate() {
         let path = format!("{path}.config[{index}]");
-        match config.source.as_str() {
-            "" => errs.required(format!("{path}.source"), ""),
-            source => text::one_of(Some(source), &["FromClaim", "FromClass"], &format!("{path}.source"), errs),
-        }
+        text::required_one_of(Some(&config.source), &["FromClaim", "FromClass"], &format!("{path}.source"), errs);
         requests.validate_references(config.requests.as_ref(), &format!("{path}.requests"), errs);
         validate_configuration(config.opaque.as_ref(), &path, errs);
     }

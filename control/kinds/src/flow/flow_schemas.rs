@@ -3,22 +3,18 @@
 //! Wording: pkg/apis/flowcontrol/validation of Kubernetes v1.36.
 
 use corten_api::api::flowcontrol::v1::{
-    FlowSchema, FlowSchemaSpec, FlowSchemaStatus, NonResourcePolicyRule, PolicyRulesWithSubjects, ResourcePolicyRule,
-    Subject,
+    FlowSchema, FlowSchemaSpec, NonResourcePolicyRule, PolicyRulesWithSubjects, ResourcePolicyRule, Subject,
 };
 use corten_api::field::FieldErrors;
-use corten_api::label;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::reset_for_status;
-use crate::selectors::invalid_json;
-use crate::table::{NAME, age, column};
-use crate::text::label_problems;
-use crate::{ColumnHead, Subresource, WriteContext};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, Subresource, WriteContext, counts, text};
 
 const MAX_PRECEDENCE: i32 = 10_000;
 const VERBS: [&str; 11] =
@@ -30,37 +26,26 @@ pub(crate) struct FlowSchemas;
 impl Kind for FlowSchemas {
     type Object = FlowSchema;
 
-    const NAMES: Names<'static> = Names {
-        group: "flowcontrol.apiserver.k8s.io",
-        version: "v1",
-        kind: "FlowSchema",
-        plural: "flowschemas",
-        singular: "flowschema",
-        short: &[],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = names_of::<FlowSchema>("flowschema");
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("PriorityLevel"),
         column("MatchingPrecedence"),
         column("DistinguisherMethod"),
-        column("Age"),
+        AGE,
         column("MissingPL"),
     ];
     const GENERATION: bool = true;
 
-    fn cells(schema: &FlowSchema, now: Timestamp) -> Vec<Value> {
+    fn cells(schema: &FlowSchema, _now: Timestamp) -> Vec<Value> {
         let spec = schema.spec.clone().unwrap_or_default();
         let conditions = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let dangling = conditions.into_iter().find(|condition| condition.type_.as_deref() == Some("Dangling"));
         vec![
-            json!(schema.metadata.name),
             spec.priority_level_configuration.name.into(),
             spec.matching_precedence.unwrap_or(0).to_string().into(),
             spec.distinguisher_method.map_or_else(|| "<none>".to_owned(), |method| method.type_).into(),
-            age(schema.metadata.creation_timestamp.as_ref(), now).into(),
             dangling.and_then(|condition| condition.status.clone()).unwrap_or_else(|| "?".to_owned()).into(),
         ]
     }
@@ -71,13 +56,6 @@ impl Kind for FlowSchemas {
         {
             spec.matching_precedence = Some(1000);
         }
-    }
-
-    fn prepare(new: &mut FlowSchema, old: Option<&FlowSchema>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = Some(FlowSchemaStatus::default());
-        }
-        Ok(())
     }
 
     fn prepare_status(new: &mut FlowSchema, old: &FlowSchema, _cx: &WriteContext<'_>) -> Result<(), Status> {
@@ -101,14 +79,13 @@ impl Kind for FlowSchemas {
             errs.invalid(PATH, precedence, "only the schema named 'exempt' may have matchingPrecedence 1");
         }
         if let Some(method) = &spec.distinguisher_method {
-            one_of(&method.type_, &["ByNamespace", "ByUser"], "spec.distinguisherMethod.type", errs);
+            text::one_of(Some(&method.type_), &["ByNamespace", "ByUser"], "spec.distinguisherMethod.type", errs);
         }
         let level = &spec.priority_level_configuration.name;
         if level.is_empty() {
             errs.required("spec.priorityLevelConfiguration.name", "must reference a priority level");
         } else {
-            let problems = label::subdomain_problems(level);
-            problems.into_iter().for_each(|why| errs.invalid("spec.priorityLevelConfiguration.name", level, why));
+            text::subdomain(level, "spec.priorityLevelConfiguration.name", errs);
         }
         for (index, rule) in spec.rules.iter().flatten().enumerate() {
             self::validate_rule(rule, &format!("spec.rules[{index}]"), errs);
@@ -128,12 +105,6 @@ impl Kind for FlowSchemas {
                 seen.push(kind);
             }
         }
-    }
-}
-
-fn one_of(value: &str, supported: &[&str], path: &str, errs: &mut FieldErrors) {
-    if !supported.contains(&value) {
-        errs.not_supported(path, value, supported);
     }
 }
 
@@ -164,7 +135,7 @@ fn validate_subject(subject: &Subject, path: &str, errs: &mut FieldErrors) {
         ("Group", "group", subject.group.is_some()),
     ];
     if !given.iter().any(|(kind, ..)| *kind == subject.kind) {
-        one_of(&subject.kind, &["Group", "ServiceAccount", "User"], &format!("{path}.kind"), errs);
+        text::one_of(Some(&subject.kind), &["Group", "ServiceAccount", "User"], &format!("{path}.kind"), errs);
     }
     for (kind, field, present) in given {
         if present && kind != subject.kind {
@@ -183,15 +154,13 @@ fn validate_subject(subject: &Subject, path: &str, errs: &mut FieldErrors) {
             "" => errs.required(format!("{path}.name"), ""),
             "*" => {}
             name => {
-                let problems = label::subdomain_problems(name);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.name"), name, why));
+                text::subdomain(name, format_args!("{path}.name"), errs);
             }
         }
         match account.namespace.as_str() {
             "" => errs.required(format!("{path}.namespace"), "must specify namespace for service account"),
             name => {
-                let problems = label_problems(name);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.namespace"), name, why));
+                text::dns_label(name, format_args!("{path}.namespace"), errs);
             }
         }
     }
@@ -210,16 +179,14 @@ fn validate_wildcard_list(list: &[String], path: &str, (missing, others): (&str,
     if list.is_empty() {
         errs.required(path, missing);
     } else if list.len() > 1 && list.iter().any(|entry| entry == "*") {
-        invalid_json(errs, path, &list, &format!("if '*' is present, must not specify other {others}"));
+        text::invalid_value(&list, &format!("if '*' is present, must not specify other {others}"), path, errs);
     }
 }
 
 fn validate_verbs(verbs: &[String], known: &[&str], path: &str, errs: &mut FieldErrors) {
     validate_wildcard_list(verbs, path, ("verbs must contain at least one value", "verbs"), errs);
     if verbs.iter().any(|verb| !known.contains(&verb.as_str())) {
-        let shown = serde_json::to_string(verbs).unwrap_or_default();
-        let known = known.iter().map(|&verb| verb.to_owned()).collect();
-        errs.push(path, corten_api::field::Problem::NotSupported(shown, known));
+        counts::not_supported(path, &verbs, known, errs);
     }
 }
 
@@ -236,7 +203,7 @@ fn validate_resource_rule(rule: &ResourcePolicyRule, path: &str, errs: &mut Fiel
     } else if !namespaces.is_empty() {
         validate_wildcard_list(namespaces, &path, ("", "namespaces"), errs);
         for (index, name) in namespaces.iter().enumerate().filter(|(_, name)| *name != "*") {
-            label_problems(name).into_iter().for_each(|why| errs.invalid(format!("{path}[{index}]"), name, why));
+            text::dns_label(name, format_args!("{path}[{index}]"), errs);
         }
     }
 }

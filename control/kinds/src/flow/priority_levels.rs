@@ -3,18 +3,17 @@
 //! Wording: pkg/apis/flowcontrol/validation of Kubernetes v1.36.
 
 use corten_api::api::flowcontrol::v1::{
-    LimitedPriorityLevelConfiguration, PriorityLevelConfiguration, PriorityLevelConfigurationSpec,
-    PriorityLevelConfigurationStatus, QueuingConfiguration,
+    LimitedPriorityLevelConfiguration, PriorityLevelConfiguration, PriorityLevelConfigurationSpec, QueuingConfiguration,
 };
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::reset_for_status;
-use crate::table::{NAME, age, column};
+use crate::table::{AGE, NAME, column};
 use crate::{ColumnHead, Subresource, WriteContext};
 
 const MAX_QUEUES: i32 = 10_000_000;
@@ -26,16 +25,7 @@ pub(crate) struct PriorityLevels;
 impl Kind for PriorityLevels {
     type Object = PriorityLevelConfiguration;
 
-    const NAMES: Names<'static> = Names {
-        group: "flowcontrol.apiserver.k8s.io",
-        version: "v1",
-        kind: "PriorityLevelConfiguration",
-        plural: "prioritylevelconfigurations",
-        singular: "prioritylevelconfiguration",
-        short: &[],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = names_of::<PriorityLevelConfiguration>("prioritylevelconfiguration");
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
@@ -44,23 +34,21 @@ impl Kind for PriorityLevels {
         column("Queues"),
         column("HandSize"),
         column("QueueLengthLimit"),
-        column("Age"),
+        AGE,
     ];
     const GENERATION: bool = true;
 
-    fn cells(level: &PriorityLevelConfiguration, now: Timestamp) -> Vec<Value> {
+    fn cells(level: &PriorityLevelConfiguration, _now: Timestamp) -> Vec<Value> {
         let spec = level.spec.clone().unwrap_or_default();
         let limited = spec.limited.as_ref();
         let queuing = limited.and_then(|limited| limited.limit_response.as_ref()?.queuing.as_ref());
         let cell = |number: Option<i32>| number.map_or_else(|| json!("<none>"), |number| json!(number));
         vec![
-            json!(level.metadata.name),
             json!(spec.type_),
             cell(limited.and_then(|limited| limited.nominal_concurrency_shares)),
             cell(queuing.and_then(|queuing| queuing.queues)),
             cell(queuing.and_then(|queuing| queuing.hand_size)),
             cell(queuing.and_then(|queuing| queuing.queue_length_limit)),
-            age(level.metadata.creation_timestamp.as_ref(), now).into(),
         ]
     }
 
@@ -82,17 +70,6 @@ impl Kind for PriorityLevels {
                 }
             }
         }
-    }
-
-    fn prepare(
-        new: &mut PriorityLevelConfiguration,
-        old: Option<&PriorityLevelConfiguration>,
-        _cx: &WriteContext<'_>,
-    ) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = Some(PriorityLevelConfigurationStatus::default());
-        }
-        Ok(())
     }
 
     fn prepare_status(

@@ -3,38 +3,28 @@
 use corten_api::api::autoscaling::v2::{
     HorizontalPodAutoscaler, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
 };
-use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::ColumnHead;
-use crate::table::{NAME, age, column};
+use crate::table::{AGE, NAME, column};
 
 const UNKNOWN: &str = "<unknown>";
 /// Maximum number of metrics listed in the Targets column.
 const MAX_LISTED_METRICS: usize = 2;
 
-pub(super) const COLUMNS: &[ColumnHead] = &[
-    NAME,
-    column("Reference"),
-    column("Targets"),
-    column("MinPods"),
-    column("MaxPods"),
-    column("Replicas"),
-    column("Age"),
-];
+pub(super) const COLUMNS: &[ColumnHead] =
+    &[NAME, column("Reference"), column("Targets"), column("MinPods"), column("MaxPods"), column("Replicas"), AGE];
 
-pub(super) fn cells(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Vec<Value> {
+pub(super) fn cells(autoscaler: &HorizontalPodAutoscaler) -> Vec<Value> {
     let spec = &autoscaler.spec;
     let status = autoscaler.status.clone().unwrap_or_default();
     let current = status.current_metrics.as_deref().unwrap_or_default();
     vec![
-        json!(autoscaler.metadata.name),
         format!("{}/{}", spec.scale_target_ref.kind, spec.scale_target_ref.name).into(),
         targets(spec.metrics.as_deref().unwrap_or_default(), current).into(),
         spec.min_replicas.map_or_else(|| "<unset>".to_owned(), |min| min.to_string()).into(),
         json!(spec.max_replicas),
         json!(status.current_replicas.unwrap_or(0)),
-        age(autoscaler.metadata.creation_timestamp.as_ref(), now).into(),
     ]
 }
 

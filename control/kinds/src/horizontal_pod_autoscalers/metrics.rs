@@ -2,28 +2,21 @@
 
 use corten_api::api::autoscaling::v2::{MetricIdentifier, MetricSpec, MetricTarget};
 use corten_api::field::FieldErrors;
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use corten_api::quantity::Quantity;
 
 use super::validate::{validate_reference, validate_segment};
-use crate::text::label_problems;
+use crate::quantities::parse_or_zero;
+use crate::text;
 
 const TYPES: [&str; 5] = ["ContainerResource", "External", "Object", "Pods", "Resource"];
 const BOTH: &str = "may not set both a target raw value and a target utilization";
 const NEITHER: &str = "must set either a target raw value or a target utilization";
-
-pub(super) fn parse_or_zero(text: &ApiQuantity) -> Quantity {
-    Quantity::from_api(text).unwrap_or(Quantity::ZERO)
-}
 
 pub(super) fn validate(metric: &MetricSpec, path: &str, errs: &mut FieldErrors) {
     let kind = metric.type_.as_str();
     if kind.is_empty() {
         errs.required(format!("{path}.type"), "must specify a metric source type");
     }
-    if !TYPES.contains(&kind) {
-        errs.not_supported(format!("{path}.type"), kind, &TYPES);
-    }
+    text::one_of(Some(kind), &TYPES, format_args!("{path}.type"), errs);
     // In upstream's order; only the first source that is set is validated.
     let sources = [
         ("Object", "object", metric.object.is_some()),
@@ -98,9 +91,7 @@ fn validate_source(metric: &MetricSpec, field: &str, path: &str, errs: &mut Fiel
             if source.container.is_empty() {
                 errs.required(format!("{path}.container"), "must specify a container");
             } else {
-                for why in label_problems(&source.container) {
-                    errs.invalid(format!("{path}.container"), &source.container, why);
-                }
+                text::dns_label(&source.container, format_args!("{path}.container"), errs);
             }
             validate_resource_target(&source.target, &format!("{path}.target"), errs);
         }

@@ -6,14 +6,14 @@ mod metrics;
 mod v1;
 mod validate;
 
-use corten_api::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
+use corten_api::api::autoscaling::v2::HorizontalPodAutoscaler;
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::{ColumnHead, Subresource, WriteContext};
 
 pub(crate) use v1::HorizontalPodAutoscalersV1;
@@ -26,13 +26,10 @@ const BEHAVIOR_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
 const fn names(version: &'static str) -> Names<'static> {
     Names {
-        group: "autoscaling",
         version,
-        kind: "HorizontalPodAutoscaler",
-        plural: "horizontalpodautoscalers",
-        singular: "horizontalpodautoscaler",
         short: &["hpa"],
         categories: &["all"],
+        ..names_of::<HorizontalPodAutoscaler>("horizontalpodautoscaler")
     }
 }
 
@@ -45,8 +42,8 @@ impl Kind for HorizontalPodAutoscalers {
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] = columns::COLUMNS;
 
-    fn cells(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Vec<Value> {
-        columns::cells(autoscaler, now)
+    fn cells(autoscaler: &HorizontalPodAutoscaler, _now: Timestamp) -> Vec<Value> {
+        columns::cells(autoscaler)
     }
 
     fn default(autoscaler: &mut HorizontalPodAutoscaler) {
@@ -55,12 +52,9 @@ impl Kind for HorizontalPodAutoscalers {
 
     fn prepare(
         new: &mut HorizontalPodAutoscaler,
-        old: Option<&HorizontalPodAutoscaler>,
+        _old: Option<&HorizontalPodAutoscaler>,
         _cx: &WriteContext<'_>,
     ) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = Some(HorizontalPodAutoscalerStatus::default());
-        }
         if let Some(annotations) = &mut new.metadata.annotations {
             annotations.retain(|key, _| {
                 ![METRICS_ANNOTATION, CURRENT_METRICS_ANNOTATION, CONDITIONS_ANNOTATION, BEHAVIOR_ANNOTATION]

@@ -8,7 +8,8 @@ use corten_api::api::autoscaling::v2::{
 use corten_api::field::FieldErrors;
 
 use super::metrics;
-use crate::counts;
+use crate::meta::segment_problems;
+use crate::{counts, quantities, text};
 
 const MAX_PERIOD_SECONDS: i32 = 1800;
 const MAX_STABILIZATION_WINDOW_SECONDS: i32 = 3600;
@@ -61,15 +62,7 @@ pub(super) fn validate_reference(to: &CrossVersionObjectReference, path: &str, e
 
 /// Validates a required path segment name.
 pub(super) fn validate_segment(text: &str, path: &str, missing: &str, errs: &mut FieldErrors) {
-    match text {
-        "" => errs.required(path, missing),
-        "." | ".." => errs.invalid(path, text, format!("may not be '{text}'")),
-        text => {
-            for part in ["/", "%"].iter().filter(|part| text.contains(**part)) {
-                errs.invalid(path, text, format!("may not contain '{part}'"));
-            }
-        }
-    }
+    if text.is_empty() { errs.required(path, missing) } else { text::report(segment_problems(text), text, path, errs) }
 }
 
 fn validate_rules(rules: &HPAScalingRules, path: &str, errs: &mut FieldErrors) {
@@ -86,9 +79,7 @@ fn validate_rules(rules: &HPAScalingRules, path: &str, errs: &mut FieldErrors) {
         _ => {}
     }
     let policies = ["Disabled", "Max", "Min"];
-    if let Some(select) = rules.select_policy.as_deref().filter(|select| !policies.contains(select)) {
-        errs.not_supported(format!("{path}.selectPolicy"), select, &policies);
-    }
+    text::one_of(rules.select_policy.as_deref(), &policies, format_args!("{path}.selectPolicy"), errs);
     let all = rules.policies.as_deref().unwrap_or_default();
     if all.is_empty() {
         errs.required(format!("{path}.policies"), "must specify at least one Policy");
@@ -97,7 +88,7 @@ fn validate_rules(rules: &HPAScalingRules, path: &str, errs: &mut FieldErrors) {
         validate_policy(policy, &format!("{path}.policies[{index}]"), errs);
     }
     if let Some(tolerance) = &rules.tolerance
-        && metrics::parse_or_zero(tolerance).is_negative()
+        && quantities::parse_or_zero(tolerance).is_negative()
     {
         errs.invalid(format!("{path}.tolerance"), &tolerance.0, "must be greater than or equal to 0");
     }
@@ -105,9 +96,7 @@ fn validate_rules(rules: &HPAScalingRules, path: &str, errs: &mut FieldErrors) {
 
 fn validate_policy(policy: &HPAScalingPolicy, path: &str, errs: &mut FieldErrors) {
     let kinds = ["Percent", "Pods"];
-    if !kinds.contains(&policy.type_.as_str()) {
-        errs.not_supported(format!("{path}.type"), &policy.type_, &kinds);
-    }
+    text::one_of(Some(&policy.type_), &kinds, format_args!("{path}.type"), errs);
     if policy.value <= 0 {
         errs.invalid(format!("{path}.value"), policy.value, "must be greater than zero");
     }

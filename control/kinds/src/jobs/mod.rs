@@ -13,11 +13,11 @@ use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::{Kind, selector_value, value_at};
+use crate::kind::{Kind, names_of, selector_value, value_at};
 use crate::pods::template;
-use crate::table::{NAME, age, column, containers, human_duration, selector, wide};
+use crate::table::{AGE, NAME, column, containers, human_duration, selector, wide};
 use crate::{ColumnHead, Subresource, WriteContext};
 
 pub(crate) use spec::{default_conditions, validate_common as validate_spec};
@@ -33,22 +33,14 @@ pub(crate) struct Jobs;
 impl Kind for Jobs {
     type Object = Job;
 
-    const NAMES: Names<'static> = Names {
-        group: "batch",
-        version: "v1",
-        kind: "Job",
-        plural: "jobs",
-        singular: "job",
-        short: &[],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> = Names { categories: &["all"], ..names_of::<Job>("job") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         NAME,
         column("Status"),
         column("Completions"),
         column("Duration"),
-        column("Age"),
+        AGE,
         wide("Containers"),
         wide("Images"),
         wide("Selector"),
@@ -70,11 +62,9 @@ impl Kind for Jobs {
             human_duration(end.as_second() - start.0.as_second())
         });
         vec![
-            json!(job.metadata.name),
             phase(job).into(),
             completions(&spec, &status).into(),
             duration.into(),
-            age(job.metadata.creation_timestamp.as_ref(), now).into(),
             names.into(),
             images.into(),
             spec.selector.as_ref().map_or_else(|| "<none>".to_owned(), selector).into(),
@@ -101,7 +91,6 @@ impl Kind for Jobs {
 
     fn prepare(new: &mut Job, old: Option<&Job>, _cx: &WriteContext<'_>) -> Result<(), Status> {
         if old.is_none() {
-            new.status = Some(JobStatus::default());
             generate_selector(new);
         }
         if new.metadata.labels.as_ref().is_none_or(BTreeMap::is_empty) {
@@ -127,7 +116,7 @@ impl Kind for Jobs {
         warnings.extend(new.spec.as_ref().and_then(spec::warning));
         if let Some(spec) = &new.spec {
             let before = old.and_then(|old| old.spec.as_ref()).map(|spec| &spec.template);
-            warnings.extend(template::warnings(&spec.template, before, "spec.template"));
+            warnings.extend(template::warnings(Some(&spec.template), before, "spec.template"));
         }
         warnings
     }

@@ -7,10 +7,10 @@ use corten_api::api::batch::v1::{
     SuccessPolicyRule,
 };
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::label;
 
 use super::{indexes, is_indexed};
-use crate::counts;
+use crate::counts::max_items;
+use crate::{counts, text};
 
 const MAX_RULES: usize = 20;
 const MAX_CONDITIONS: usize = 20;
@@ -41,21 +41,13 @@ pub(super) fn validate(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
                 validate_success_rule(spec, rule, &format!("{path}[{index}]"), errs);
             }
         } else {
-            counts::invalid(path, policy, "requires indexed completion mode", errs);
+            text::invalid_value(policy, "requires indexed completion mode", &path, errs);
         }
     }
     if let Some(policy) = spec.pod_replacement_policy.as_deref() {
         let supported: &[&str] =
             if spec.pod_failure_policy.is_some() { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
-        if !supported.contains(&policy) {
-            errs.not_supported(format!("{path}.podReplacementPolicy"), policy, supported);
-        }
-    }
-}
-
-fn max_items(count: usize, max: usize, path: &str, errs: &mut FieldErrors) {
-    if count > max {
-        errs.push(path, Problem::TooMany(count, max));
+        text::one_of(Some(policy), supported, format_args!("{path}.podReplacementPolicy"), errs);
     }
 }
 
@@ -98,9 +90,7 @@ fn validate_pod_conditions(patterns: &[PodFailurePolicyOnPodConditionsPattern], 
     max_items(patterns.len(), MAX_CONDITIONS, path, errs);
     for (index, pattern) in patterns.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        for why in label::key_problems(&pattern.type_) {
-            errs.invalid(format!("{path}.type"), &pattern.type_, why);
-        }
+        text::qualified_name(&pattern.type_, format_args!("{path}.type"), errs);
         match pattern.status.as_deref().unwrap_or_default() {
             "" => errs.required(format!("{path}.status"), valid_values(&STATUSES)),
             status if !STATUSES.contains(&status) => {
@@ -147,7 +137,7 @@ fn validate_exit_codes(
         }
     }
     if !codes.values.is_sorted() {
-        counts::invalid(path, &codes.values, "must be ordered", errs);
+        text::invalid_value(&codes.values, "must be ordered", &path, errs);
     }
 }
 

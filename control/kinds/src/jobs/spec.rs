@@ -4,13 +4,12 @@
 
 use corten_api::api::batch::v1::{Job, JobSpec};
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::label;
 use corten_api::selector::Labels;
 
 use super::{CONTROLLER_UID, INDEXED, JOB_NAME, LEGACY_CONTROLLER_UID, LEGACY_JOB_NAME, is_indexed, policies};
 use crate::pods::template;
 use crate::text::label_problems;
-use crate::{counts, selectors};
+use crate::{counts, net, selectors, text};
 
 const MAX_MANAGED_BY_LENGTH: usize = 63;
 /// Maximum `parallelism` and `maxFailedIndexes` of an Indexed Job.
@@ -22,9 +21,7 @@ const MAX_FOR_HIGH_COMPLETIONS: i32 = 10_000;
 pub(crate) fn default_conditions(spec: &mut JobSpec) {
     let rules = spec.pod_failure_policy.iter_mut().flat_map(|policy| &mut policy.rules);
     for pattern in rules.flat_map(|rule| rule.on_pod_conditions.iter_mut().flatten()) {
-        if pattern.status.as_deref().is_none_or(str::is_empty) {
-            pattern.status = Some("True".to_owned());
-        }
+        text::default_if_empty(&mut pattern.status, "True");
     }
 }
 
@@ -48,7 +45,7 @@ pub(super) fn validate(job: &Job, old: Option<&Job>, errs: &mut FieldErrors) {
         let labels = template::labels(&spec.template);
         if !parsed.matches(&labels) {
             let why = "`selector` does not match template `labels`";
-            counts::invalid("spec.template.metadata.labels", &labels, why, errs);
+            text::invalid_value(&labels, why, "spec.template.metadata.labels", errs);
         }
     }
     // A pod's hostname is the Job name plus its index.
@@ -67,9 +64,7 @@ fn validate_generated(job: &Job, spec: &JobSpec, old: Option<&Job>, errs: &mut F
     let Some(selector) = spec.selector.as_ref().filter(|_| spec.manual_selector != Some(true)) else { return };
     let uid = job.metadata.uid.clone().unwrap_or_default();
     let name = job.metadata.name.clone().unwrap_or_default();
-    if uid.is_empty() {
-        errs.required("metadata.uid", "");
-    }
+    text::required(&uid, "metadata.uid", errs);
     let before = old.and_then(|old| old.spec.as_ref()).map(|spec| template::labels(&spec.template));
     let prefixed = before.is_none_or(|labels| labels.contains_key(JOB_NAME) && labels.contains_key(CONTROLLER_UID));
     let mut expected = vec![(LEGACY_CONTROLLER_UID, &uid), (LEGACY_JOB_NAME, &name)];
@@ -81,13 +76,15 @@ fn validate_generated(job: &Job, spec: &JobSpec, old: Option<&Job>, errs: &mut F
         let path = format!("spec.template.metadata.labels[{key}]");
         match labels.get(*key) {
             None => errs.required(path, format!("must be '{value}'")),
-            Some(actual) if actual != *value => counts::invalid(path, &labels, &format!("must be '{value}'"), errs),
+            Some(actual) if actual != *value => {
+                text::invalid_value(&labels, &format!("must be '{value}'"), &path, errs);
+            }
             Some(_) => {}
         }
     }
     let expected = expected.into_iter().map(|(key, value)| (key.to_owned(), value.clone())).collect();
     if Labels::from_selector(selector).is_ok_and(|parsed| !parsed.matches(&expected)) {
-        counts::invalid("spec.selector", selector, "`selector` not auto-generated", errs);
+        text::invalid_value(selector, "`selector` not auto-generated", "spec.selector", errs);
     }
 }
 
@@ -108,7 +105,11 @@ pub(crate) fn validate_common(spec: &JobSpec, path: &str, errs: &mut FieldErrors
         errs.required(format!("{path}.backoffLimitPerIndex"), "when maxFailedIndexes is specified");
     }
     if let Some(manager) = &spec.managed_by {
-        validate_managed_by(manager, &format!("{path}.managedBy"), errs);
+        let path = format!("{path}.managedBy");
+        net::validate_domain_prefixed_path(manager, &path, errs);
+        if manager.len() > MAX_MANAGED_BY_LENGTH {
+            errs.push(path, Problem::TooLong(MAX_MANAGED_BY_LENGTH));
+        }
     }
     match spec.completion_mode.as_deref() {
         Some(INDEXED) => validate_indexed(spec, path, errs),
@@ -172,28 +173,5 @@ fn validate_indexed(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
                 errs.invalid(at(field), value, why);
             }
         }
-    }
-}
-
-/// Validates `managedBy`: the managing controller, as `example.com/name`.
-fn validate_managed_by(manager: &str, path: &str, errs: &mut FieldErrors) {
-    if manager.is_empty() {
-        return errs.required(path, "");
-    }
-    match manager.split_once('/').filter(|(host, rest)| !host.is_empty() && !rest.is_empty()) {
-        None => errs.invalid(path, manager, "must be a domain-prefixed path (such as \"acme.io/foo\")"),
-        Some((host, rest)) => {
-            for why in label::subdomain_problems(host) {
-                errs.invalid(path, host, why);
-            }
-            let is_path_char = |c: char| c.is_ascii_alphanumeric() || r"/-._~%!$&'()*+,;=:".contains(c);
-            if !rest.chars().all(is_path_char) {
-                let why = r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')";
-                errs.invalid(path, rest, why);
-            }
-        }
-    }
-    if manager.len() > MAX_MANAGED_BY_LENGTH {
-        errs.push(path, Problem::TooLong(MAX_MANAGED_BY_LENGTH));
     }
 }

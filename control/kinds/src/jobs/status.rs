@@ -8,7 +8,7 @@ use corten_api::api::batch::v1::{Job, JobStatus};
 use corten_api::field::FieldErrors;
 
 use super::{indexes, is_condition_true, is_indexed};
-use crate::counts;
+use crate::{counts, text};
 
 pub(super) fn validate(new: &Job, old: &Job, errs: &mut FieldErrors) {
     let (status, before) = (new.status.clone().unwrap_or_default(), old.status.clone().unwrap_or_default());
@@ -73,7 +73,7 @@ fn validate_finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &m
     if changed("Complete") || completion_changed {
         if status.completion_time.is_some() && !complete {
             let why = "cannot set completionTime when there is no Complete=True condition";
-            counts::invalid(path, &status.completion_time, why, errs);
+            text::invalid_value(&status.completion_time, why, path, errs);
         }
         if status.completion_time.is_none() && complete {
             errs.required(path, "completionTime is required for Complete jobs");
@@ -83,7 +83,7 @@ fn validate_finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &m
         && let (Some(start), Some(end)) = (&status.start_time, &status.completion_time)
         && end < start
     {
-        counts::invalid(path, end, "completionTime cannot be set before startTime", errs);
+        text::invalid_value(end, "completionTime cannot be set before startTime", path, errs);
     }
     if failed && !has_condition(status, "FailureTarget") && (changed("Failed") || changed("FailureTarget")) {
         let why = "cannot set Failed=True condition without the FailureTarget=true condition";
@@ -108,7 +108,7 @@ fn validate_finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &m
         pods.as_ref().is_some_and(|pods| pods.failed.iter().chain(&pods.succeeded).any(|uids| !uids.is_empty()));
     if done && has_uncounted && (finished_changed || *pods != before.uncounted_terminated_pods) {
         let why = "uncountedTerminatedPods needs to be empty for finished job";
-        counts::invalid("status.uncountedTerminatedPods", pods, why, errs);
+        text::invalid_value(pods, why, "status.uncountedTerminatedPods", errs);
     }
     if let Some(count) = status.terminating.filter(|count| done && *count > 0)
         && (finished_changed || status.terminating != before.terminating)
@@ -200,7 +200,7 @@ fn validate_transitions(job: &Job, status: &JobStatus, before: &JobStatus, errs:
     }
     let (new, old) = (&status.completion_time, &before.completion_time);
     if new.is_some() && old.is_some() && new != old {
-        counts::invalid("status.completionTime", new, "completionTime cannot be mutated", errs);
+        text::invalid_value(new, "completionTime cannot be mutated", "status.completionTime", errs);
     }
     if has_condition(before, "SuccessCriteriaMet") && !has_condition(status, "SuccessCriteriaMet") {
         errs.invalid_omit_value(path, "cannot disable the SuccessCriteriaMet=True condition");

@@ -5,30 +5,30 @@ use corten_api::api::core::v1::PodTemplateSpec;
 use corten_api::field::FieldErrors;
 
 use super::{is_condition_true, is_indexed};
-use crate::counts;
+use crate::text;
 
 pub(super) fn validate(job: &Job, old: &Job, errs: &mut FieldErrors) {
     let (Some(new), Some(before)) = (&job.spec, &old.spec) else { return };
     validate_completions(new, before, errs);
-    counts::immutable(&new.selector, &before.selector, "spec.selector", errs);
+    text::unchanged(&new.selector, &before.selector, "spec.selector", errs);
     let mut allowed = before.template.clone();
     if has_mutable_template(old, before) {
         copy_mutable_fields(&mut allowed, &new.template);
     }
-    counts::immutable(&new.template, &allowed, "spec.template", errs);
-    counts::immutable(&new.completion_mode, &before.completion_mode, "spec.completionMode", errs);
-    counts::immutable(&new.pod_failure_policy, &before.pod_failure_policy, "spec.podFailurePolicy", errs);
+    text::unchanged(&new.template, &allowed, "spec.template", errs);
+    text::unchanged(&new.completion_mode, &before.completion_mode, "spec.completionMode", errs);
+    text::unchanged(&new.pod_failure_policy, &before.pod_failure_policy, "spec.podFailurePolicy", errs);
     let path = "spec.backoffLimitPerIndex";
-    counts::immutable(&new.backoff_limit_per_index, &before.backoff_limit_per_index, path, errs);
-    counts::immutable(&new.managed_by, &before.managed_by, "spec.managedBy", errs);
-    counts::immutable(&new.success_policy, &before.success_policy, "spec.successPolicy", errs);
+    text::unchanged(&new.backoff_limit_per_index, &before.backoff_limit_per_index, path, errs);
+    text::unchanged(&new.managed_by, &before.managed_by, "spec.managedBy", errs);
+    text::unchanged(&new.success_policy, &before.success_policy, "spec.successPolicy", errs);
 }
 
 /// `completions` is mutable only in an Indexed Job, and only together with `parallelism`.
 fn validate_completions(new: &JobSpec, old: &JobSpec, errs: &mut FieldErrors) {
     let path = "spec.completions";
     if !is_indexed(new) {
-        return counts::immutable(&new.completions, &old.completions, path, errs);
+        return text::unchanged(&new.completions, &old.completions, path, errs);
     }
     if let Some(completions) = new.completions
         && new.completions != old.completions

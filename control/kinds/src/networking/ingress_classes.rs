@@ -2,16 +2,15 @@
 
 use corten_api::api::networking::v1::{IngressClass, IngressClassParametersReference};
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::label;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use crate::ColumnHead;
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::segment_problems;
 use crate::net;
-use crate::table::{NAME, age, column};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, text};
 
 const MAX_CONTROLLER_LENGTH: usize = 250;
 const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
@@ -21,20 +20,11 @@ pub(crate) struct IngressClasses;
 impl Kind for IngressClasses {
     type Object = IngressClass;
 
-    const NAMES: Names<'static> = Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "IngressClass",
-        plural: "ingressclasses",
-        singular: "ingressclass",
-        short: &[],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Controller"), column("Parameters"), column("Age")];
+    const NAMES: Names<'static> = names_of::<IngressClass>("ingressclass");
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Controller"), column("Parameters"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(class: &IngressClass, now: Timestamp) -> Vec<Value> {
+    fn cells(class: &IngressClass, _now: Timestamp) -> Vec<Value> {
         let spec = class.spec.clone().unwrap_or_default();
         let parameters = spec.parameters.map_or_else(
             || "<none>".to_owned(),
@@ -43,17 +33,16 @@ impl Kind for IngressClasses {
                 None => format!("{}/{}", parameters.kind, parameters.name),
             },
         );
-        let annotations = class.metadata.annotations.as_ref();
-        let is_default = annotations
-            .and_then(|annotations| annotations.get(DEFAULT_CLASS_ANNOTATION))
-            .is_some_and(|is| is == "true");
-        let name = class.metadata.name.as_deref().unwrap_or_default();
-        vec![
-            if is_default { format!("{name} (default)") } else { name.to_owned() }.into(),
-            spec.controller.unwrap_or_default().into(),
-            parameters.into(),
-            age(class.metadata.creation_timestamp.as_ref(), now).into(),
-        ]
+        vec![spec.controller.unwrap_or_default().into(), parameters.into()]
+    }
+
+    fn is_default_class(class: &IngressClass) -> bool {
+        class
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(DEFAULT_CLASS_ANNOTATION))
+            .is_some_and(|is| is == "true")
     }
 
     fn default(class: &mut IngressClass) {
@@ -81,20 +70,15 @@ impl Kind for IngressClasses {
 fn validate_parameters(parameters: &IngressClassParametersReference, errs: &mut FieldErrors) {
     const PATH: &str = "spec.parameters";
     if let Some(group) = &parameters.api_group {
-        label::subdomain_problems(group)
-            .into_iter()
-            .for_each(|why| errs.invalid(format!("{PATH}.apiGroup"), group, why));
+        text::subdomain(group, format_args!("{PATH}.apiGroup"), errs);
     }
     for (field, value) in [("kind", &parameters.kind), ("name", &parameters.name)] {
-        if value.is_empty() {
-            errs.required(format!("{PATH}.{field}"), "");
-        }
-        segment_problems(value).into_iter().for_each(|why| errs.invalid(format!("{PATH}.{field}"), value, why));
+        text::required(value, format_args!("{PATH}.{field}"), errs);
+        text::report(segment_problems(value), value, format_args!("{PATH}.{field}"), errs);
     }
     let namespace = parameters.namespace.as_deref();
     if let Some(namespace) = namespace {
-        let problems = crate::text::label_problems(namespace);
-        problems.into_iter().for_each(|why| errs.invalid(format!("{PATH}.namespace"), namespace, why));
+        text::dns_label(namespace, format_args!("{PATH}.namespace"), errs);
     }
     match parameters.scope.as_deref() {
         None => errs.required(format!("{PATH}.scope"), ""),

@@ -10,15 +10,12 @@ use corten_api::api::networking::v1::{
 use corten_api::field::FieldErrors;
 use corten_api::label;
 use corten_api::names::Names;
-use corten_api::status::Status;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::selectors::invalid_json;
-use crate::table::{NAME, age, column, join_truncated};
-use crate::text::label_problems;
-use crate::{ColumnHead, Subresource, WriteContext, net};
+use crate::kind::{InitialStatus, Kind, names_of};
+use crate::table::{AGE, NAME, column, join_truncated};
+use crate::{ColumnHead, Subresource, net, text};
 
 /// Legacy annotation that predates `ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -28,22 +25,15 @@ pub(crate) struct Ingresses;
 impl Kind for Ingresses {
     type Object = Ingress;
 
-    const NAMES: Names<'static> = Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "Ingress",
-        plural: "ingresses",
-        singular: "ingress",
-        short: &["ing"],
-        categories: &[],
-    };
+    const NAMES: Names<'static> = Names { short: &["ing"], ..names_of::<Ingress>("ingress") };
     const STORAGE: &'static str = "ingress";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
+    const INITIAL_STATUS: InitialStatus = InitialStatus::Absent;
     const COLUMNS: &'static [ColumnHead<'static>] =
-        &[NAME, column("Class"), column("Hosts"), column("Address"), column("Ports"), column("Age")];
+        &[NAME, column("Class"), column("Hosts"), column("Address"), column("Ports"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(ingress: &Ingress, now: Timestamp) -> Vec<Value> {
+    fn cells(ingress: &Ingress, _now: Timestamp) -> Vec<Value> {
         let spec = ingress.spec.clone().unwrap_or_default();
         let hosts: Vec<String> =
             spec.rules.iter().flatten().filter_map(|rule| rule.host.clone()).filter(|host| !host.is_empty()).collect();
@@ -61,20 +51,11 @@ impl Kind for Ingresses {
         addresses.dedup();
         let secure = spec.tls.as_ref().is_some_and(|tls| !tls.is_empty());
         vec![
-            json!(ingress.metadata.name),
             spec.ingress_class_name.unwrap_or_else(|| "<none>".to_owned()).into(),
             hosts.into(),
             addresses.join(",").into(),
             if secure { "80, 443" } else { "80" }.into(),
-            age(ingress.metadata.creation_timestamp.as_ref(), now).into(),
         ]
-    }
-
-    fn prepare(new: &mut Ingress, old: Option<&Ingress>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = None;
-        }
-        Ok(())
     }
 
     fn validate(ingress: &Ingress, old: Option<&Ingress>, errs: &mut FieldErrors) {
@@ -115,7 +96,7 @@ fn validate_spec(spec: &IngressSpec, errs: &mut FieldErrors) {
     match &spec.default_backend {
         Some(backend) => self::validate_backend(backend, "spec.defaultBackend", errs),
         None if rules.is_empty() => {
-            invalid_json(errs, "spec", &rules, "either `defaultBackend` or `rules` must be specified");
+            text::invalid_value(&rules, "either `defaultBackend` or `rules` must be specified", "spec", errs);
         }
         None => {}
     }
@@ -135,17 +116,20 @@ fn validate_spec(spec: &IngressSpec, errs: &mut FieldErrors) {
     for (index, tls) in spec.tls.iter().flatten().enumerate() {
         for (at, host) in tls.hosts.iter().flatten().enumerate() {
             let path = format!("spec.tls[{index}].hosts[{at}]");
-            let problems =
-                if host.contains('*') { net::wildcard_problems(host) } else { label::subdomain_problems(host) };
-            problems.into_iter().for_each(|why| errs.invalid(&path, host, why));
+            text::report(
+                if host.contains('*') { net::wildcard_problems(host) } else { label::subdomain_problems(host) },
+                host,
+                &path,
+                errs,
+            );
         }
         if let Some(secret) = tls.secret_name.as_deref().filter(|name| !name.is_empty()) {
             let path = format!("spec.tls[{index}].secretName");
-            label::subdomain_problems(secret).into_iter().for_each(|why| errs.invalid(&path, secret, why));
+            text::subdomain(secret, &path, errs);
         }
     }
     if let Some(class) = &spec.ingress_class_name {
-        label::subdomain_problems(class).into_iter().for_each(|why| errs.invalid("spec.ingressClassName", class, why));
+        text::subdomain(class, "spec.ingressClassName", errs);
     }
 }
 
@@ -153,8 +137,12 @@ fn validate_host(host: &str, path: &str, errs: &mut FieldErrors) {
     if host.parse::<IpAddr>().is_ok() {
         errs.invalid(path, host, "must be a DNS name, not an IP address");
     }
-    let problems = if host.contains('*') { net::wildcard_problems(host) } else { label::subdomain_problems(host) };
-    problems.into_iter().for_each(|why| errs.invalid(path, host, why));
+    text::report(
+        if host.contains('*') { net::wildcard_problems(host) } else { label::subdomain_problems(host) },
+        host,
+        path,
+        errs,
+    );
 }
 
 fn validate_http_path(http_path: &HTTPIngressPath, path: &str, errs: &mut FieldErrors) {
@@ -194,24 +182,15 @@ fn validate_backend(backend: &IngressBackend, path: &str, errs: &mut FieldErrors
             let path = format!("{path}.resource");
             // Upstream refuses an empty group, but objects of earlier releases have it for the core group.
             if let Some(group) = resource.api_group.as_ref().filter(|group| !group.is_empty()) {
-                let problems = label::subdomain_problems(group);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.apiGroup"), group, why));
+                text::subdomain(group, format_args!("{path}.apiGroup"), errs);
             }
             for (field, value) in [("kind", &resource.kind), ("name", &resource.name)] {
-                if value.is_empty() {
-                    errs.required(format!("{path}.{field}"), "");
-                }
-                let problems = crate::meta::segment_problems(value);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.{field}"), value, why));
+                text::required(value, format_args!("{path}.{field}"), errs);
+                text::report(crate::meta::segment_problems(value), value, format_args!("{path}.{field}"), errs);
             }
         }
         (None, Some(service)) => {
-            if service.name.is_empty() {
-                errs.required(format!("{path}.service.name"), "");
-            } else {
-                let problems = label_problems(&service.name);
-                problems.into_iter().for_each(|why| errs.invalid(format!("{path}.service.name"), &service.name, why));
-            }
+            text::required_dns_label(&service.name, format_args!("{path}.service.name"), errs);
             let port = service.port.clone().unwrap_or_default();
             let (name, number) = (port.name.unwrap_or_default(), port.number.unwrap_or(0));
             match (name.is_empty(), number) {
@@ -219,7 +198,7 @@ fn validate_backend(backend: &IngressBackend, path: &str, errs: &mut FieldErrors
                 (true, number) => net::validate_port_number(number, &format!("{path}.service.port.number"), errs),
                 (false, 0) => {
                     let path = format!("{path}.service.port.name");
-                    net::port_name_problems(&name).into_iter().for_each(|why| errs.invalid(&path, &name, why));
+                    text::report(net::port_name_problems(&name), &name, &path, errs);
                 }
                 (false, _) => errs.invalid(path, "", "cannot set both port name & port number"),
             }
@@ -233,7 +212,7 @@ fn validate_load_balancer_ingress(ingress: &IngressLoadBalancerIngress, path: &s
     }
     if let Some(name) = ingress.hostname.as_deref().filter(|name| !name.is_empty()) {
         let path = format!("{path}.hostname");
-        label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(&path, name, why));
+        text::subdomain(name, &path, errs);
         if name.parse::<IpAddr>().is_ok() {
             errs.invalid(&path, name, "must be a DNS name, not an IP address");
         }

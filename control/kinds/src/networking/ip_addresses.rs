@@ -4,32 +4,21 @@ use std::net::IpAddr;
 
 use corten_api::api::networking::v1::IPAddress;
 use corten_api::field::FieldErrors;
-use corten_api::label;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::ColumnHead;
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::meta::{NameRule, segment_problems};
-use crate::selectors::invalid_json;
 use crate::table::{NAME, column};
+use crate::{ColumnHead, text};
 
 pub(crate) struct IpAddresses;
 
 impl Kind for IpAddresses {
     type Object = IPAddress;
 
-    const NAMES: Names<'static> = Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "IPAddress",
-        plural: "ipaddresses",
-        singular: "ipaddress",
-        short: &["ip"],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = Names { short: &["ip"], ..names_of::<IPAddress>("ipaddress") };
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("ParentRef")];
     const NAME_RULE: NameRule = NameRule::Custom(name_problems);
     const GENERATION: bool = true;
@@ -44,29 +33,27 @@ impl Kind for IpAddresses {
         if let Some(namespace) = parent.namespace.as_deref().filter(|namespace| !namespace.is_empty()) {
             text = format!("{text}/{namespace}");
         }
-        vec![json!(address.metadata.name), format!("{text}/{}", parent.name).into()]
+        vec![format!("{text}/{}", parent.name).into()]
     }
 
     fn validate(address: &IPAddress, old: Option<&IPAddress>, errs: &mut FieldErrors) {
         let parent = &address.spec.parent_ref;
         const PATH: &str = "spec.parentRef";
         if let Some(group) = parent.group.as_deref().filter(|group| !group.is_empty()) {
-            let problems = label::subdomain_problems(group);
-            problems.into_iter().for_each(|why| errs.invalid(format!("{PATH}.group"), group, why));
+            text::subdomain(group, format_args!("{PATH}.group"), errs);
         }
         for (field, value) in [("resource", &parent.resource), ("name", &parent.name)] {
             if value.is_empty() {
                 errs.required(format!("{PATH}.{field}"), "");
             } else {
-                segment_problems(value).into_iter().for_each(|why| errs.invalid(format!("{PATH}.{field}"), value, why));
+                text::report(segment_problems(value), value, format_args!("{PATH}.{field}"), errs);
             }
         }
         if let Some(namespace) = parent.namespace.as_deref().filter(|namespace| !namespace.is_empty()) {
-            let problems = segment_problems(namespace);
-            problems.into_iter().for_each(|why| errs.invalid(format!("{PATH}.namespace"), namespace, why));
+            text::report(segment_problems(namespace), namespace, format_args!("{PATH}.namespace"), errs);
         }
         if old.is_some_and(|old| old.spec.parent_ref != *parent) {
-            invalid_json(errs, PATH, parent, "field is immutable");
+            text::invalid_value(parent, "field is immutable", PATH, errs);
         }
     }
 }

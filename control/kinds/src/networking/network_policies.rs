@@ -8,35 +8,26 @@ use corten_api::field::FieldErrors;
 use corten_api::meta::LabelSelector;
 use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::ColumnHead;
-use crate::kind::Kind;
+use crate::kind::{Kind, names_of};
 use crate::net;
-use crate::selectors::{self, invalid_json};
-use crate::table::{NAME, age, column, selector};
+use crate::selectors::{self};
+use crate::table::{AGE, NAME, column, selector};
+use crate::{ColumnHead, text};
 
 pub(crate) struct NetworkPolicies;
 
 impl Kind for NetworkPolicies {
     type Object = NetworkPolicy;
 
-    const NAMES: Names<'static> = Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "NetworkPolicy",
-        plural: "networkpolicies",
-        singular: "networkpolicy",
-        short: &["netpol"],
-        categories: &[],
-    };
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Pod-Selector"), column("Age")];
+    const NAMES: Names<'static> = Names { short: &["netpol"], ..names_of::<NetworkPolicy>("networkpolicy") };
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Pod-Selector"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(policy: &NetworkPolicy, now: Timestamp) -> Vec<Value> {
+    fn cells(policy: &NetworkPolicy, _now: Timestamp) -> Vec<Value> {
         let pods = policy.spec.as_ref().and_then(|spec| spec.pod_selector.clone()).unwrap_or_default();
-        let age = age(policy.metadata.creation_timestamp.as_ref(), now);
-        vec![json!(policy.metadata.name), selector(&pods).into(), age.into()]
+        vec![selector(&pods).into()]
     }
 
     fn default(policy: &mut NetworkPolicy) {
@@ -69,12 +60,10 @@ impl Kind for NetworkPolicies {
         }
         let types = spec.policy_types.as_deref().unwrap_or_default();
         if types.len() > 2 {
-            return invalid_json(errs, "spec.policyTypes", &types, "may not specify more than two policyTypes");
+            return text::invalid_value(&types, "may not specify more than two policyTypes", "spec.policyTypes", errs);
         }
         for (index, kind) in types.iter().enumerate() {
-            if !["Egress", "Ingress"].contains(&kind.as_str()) {
-                errs.not_supported(format!("spec.policyTypes[{index}]"), kind, &["Egress", "Ingress"]);
-            }
+            text::one_of(Some(kind), &["Egress", "Ingress"], format_args!("spec.policyTypes[{index}]"), errs);
         }
     }
 }

@@ -4,45 +4,27 @@ use std::net::IpAddr;
 
 use corten_api::api::networking::v1::ServiceCIDR;
 use corten_api::field::FieldErrors;
-use corten_api::names::{Names, Scope};
-use corten_api::status::Status;
+use corten_api::names::Names;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::kind::Kind;
-use crate::selectors::invalid_json;
-use crate::table::{NAME, age, column};
-use crate::{ColumnHead, Subresource, WriteContext, net};
+use crate::kind::{InitialStatus, Kind, names_of};
+use crate::table::{AGE, NAME, column};
+use crate::{ColumnHead, Subresource, net, text};
 
 pub(crate) struct ServiceCidrs;
 
 impl Kind for ServiceCidrs {
     type Object = ServiceCIDR;
 
-    const NAMES: Names<'static> = Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "ServiceCIDR",
-        plural: "servicecidrs",
-        singular: "servicecidr",
-        short: &[],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = names_of::<ServiceCIDR>("servicecidr");
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
-    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("CIDRs"), column("Age")];
+    const INITIAL_STATUS: InitialStatus = InitialStatus::Absent;
+    const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("CIDRs"), AGE];
     const GENERATION: bool = true;
 
-    fn cells(cidr: &ServiceCIDR, now: Timestamp) -> Vec<Value> {
-        let age = age(cidr.metadata.creation_timestamp.as_ref(), now);
-        vec![json!(cidr.metadata.name), ranges(cidr).join(",").into(), age.into()]
-    }
-
-    fn prepare(new: &mut ServiceCIDR, old: Option<&ServiceCIDR>, _cx: &WriteContext<'_>) -> Result<(), Status> {
-        if old.is_none() {
-            new.status = None;
-        }
-        Ok(())
+    fn cells(cidr: &ServiceCIDR, _now: Timestamp) -> Vec<Value> {
+        vec![ranges(cidr).join(",").into()]
     }
 
     fn validate(cidr: &ServiceCIDR, old: Option<&ServiceCIDR>, errs: &mut FieldErrors) {
@@ -52,7 +34,7 @@ impl Kind for ServiceCidrs {
             // A second IP family may be added.
             let grown = before.len() == 1 && ranges.len() == 2 && ranges.first() == before.first();
             if !grown && ranges != before {
-                invalid_json(errs, "spec.cidrs", &ranges, "field is immutable");
+                text::invalid_value(&ranges, "field is immutable", "spec.cidrs", errs);
             }
             if !grown {
                 return;
@@ -61,7 +43,7 @@ impl Kind for ServiceCidrs {
         match ranges.len() {
             0 => errs.required("spec.cidrs", "at least one CIDR required"),
             1 | 2 => {}
-            _ => invalid_json(errs, "spec.cidrs", &ranges, "may only hold up to 2 values"),
+            _ => text::invalid_value(&ranges, "may only hold up to 2 values", "spec.cidrs", errs),
         }
         let parsed: Vec<(IpAddr, u8)> = ranges
             .iter()
@@ -83,7 +65,7 @@ impl Kind for ServiceCidrs {
             && first.0.is_ipv4() == second.0.is_ipv4()
         {
             let why = "may specify no more than one IP for each IP family, i.e [\"192.168.0.0/24\", \"2001:db8::/64\"]";
-            invalid_json(errs, "spec.cidrs", &ranges, why);
+            text::invalid_value(&ranges, why, "spec.cidrs", errs);
         }
     }
 }

@@ -6,18 +6,20 @@ use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeSpec, Persiste
 use corten_api::field::FieldErrors;
 use corten_api::local_volume::CONVERTED_ANNOTATION;
 use corten_api::meta::Time;
-use corten_api::names::{Names, Scope};
+use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_api::well_known::VOLUME_NODE_LABEL;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::access_modes::CLASS_ANNOTATION;
-use crate::kind::Kind;
-use crate::table::{NAME, age, column, wide};
-use crate::{ColumnHead, Subresource, WriteContext, access_modes, common_warnings, quantities, selectors, text};
+use crate::kind::{Kind, names_of};
+use crate::table::{AGE, NAME, column, wide};
+use crate::{
+    ColumnHead, Subresource, WriteContext, access_modes, common_warnings, counts, quantities, selectors, text,
+};
 
-pub(crate) use sources::default as default_source;
+pub(crate) use sources::{default as default_source, validate_fc};
 
 const POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
 pub(crate) const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];
@@ -27,16 +29,7 @@ pub(crate) struct PersistentVolumes;
 impl Kind for PersistentVolumes {
     type Object = PersistentVolume;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "PersistentVolume",
-        plural: "persistentvolumes",
-        singular: "persistentvolume",
-        short: &["pv"],
-        categories: &[],
-    };
-    const SCOPE: Scope = Scope::Cluster;
+    const NAMES: Names<'static> = Names { short: &["pv"], ..names_of::<PersistentVolume>("persistentvolume") };
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const RETURN_DELETED_OBJECT: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[
@@ -49,11 +42,11 @@ impl Kind for PersistentVolumes {
         column("StorageClass"),
         column("VolumeAttributesClass"),
         column("Reason"),
-        column("Age"),
+        AGE,
         wide("VolumeMode"),
     ];
 
-    fn cells(volume: &PersistentVolume, now: Timestamp) -> Vec<Value> {
+    fn cells(volume: &PersistentVolume, _now: Timestamp) -> Vec<Value> {
         let spec = volume.spec.clone().unwrap_or_default();
         let status = volume.status.clone().unwrap_or_default();
         let capacity = spec.capacity.as_ref().and_then(|capacity| capacity.get("storage"));
@@ -63,7 +56,6 @@ impl Kind for PersistentVolumes {
         let beta = volume.metadata.annotations.as_ref().and_then(|all| all.get(CLASS_ANNOTATION).cloned());
         let unset = || "<unset>".to_owned();
         vec![
-            json!(volume.metadata.name),
             capacity.map_or_else(|| "0".to_owned(), quantities::canonical).into(),
             access_modes::abbreviate(spec.access_modes.as_ref()).into(),
             spec.persistent_volume_reclaim_policy.unwrap_or_default().into(),
@@ -72,7 +64,6 @@ impl Kind for PersistentVolumes {
             beta.or(spec.storage_class_name).unwrap_or_default().into(),
             spec.volume_attributes_class_name.unwrap_or_else(unset).into(),
             status.reason.unwrap_or_default().into(),
-            age(volume.metadata.creation_timestamp.as_ref(), now).into(),
             spec.volume_mode.unwrap_or_else(unset).into(),
         ]
     }
@@ -130,11 +121,6 @@ impl Kind for PersistentVolumes {
             [common_warnings::storage_class(&volume.metadata), common_warnings::annotation(&volume.metadata, key, why)];
         annotations.into_iter().flatten().chain(volume.spec.iter().flat_map(deprecation_warnings)).collect()
     }
-
-    fn field(object: &Value, _name: &str) -> String {
-        // A legacy alias of `metadata.name` that clients still use.
-        object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
-    }
 }
 
 /// Returns warnings for deprecated fields and values.
@@ -183,13 +169,7 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut 
     if capacity.is_empty() {
         errs.required(at("capacity"), "");
     } else if !capacity.contains_key("storage") || capacity.len() > 1 {
-        errs.push(
-            at("capacity"),
-            corten_api::field::Problem::NotSupported(
-                serde_json::to_string(&capacity).unwrap_or_default(),
-                vec!["storage".to_owned()],
-            ),
-        );
+        counts::not_supported(&at("capacity"), &capacity, &["storage"], errs);
     }
     for (name, amount) in &capacity {
         let path = at(&format!("capacity[{name}]"));
@@ -263,14 +243,18 @@ fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, i
     if before.node_affinity.is_some() && !is_moved {
         text::unchanged(&spec.node_affinity, &before.node_affinity, "nodeAffinity", errs);
     }
-    if let Some(old_class) = &before.volume_attributes_class_name {
-        let path = "spec.volumeAttributesClassName";
-        match &spec.volume_attributes_class_name {
-            None => errs.forbidden(path, "update from non-nil value to nil is forbidden"),
-            Some(new) if new.is_empty() && !old_class.is_empty() => {
-                errs.forbidden(path, "update from non-nil value to an empty string is forbidden");
-            }
-            Some(_) => {}
+    let (class, old_class) = (&spec.volume_attributes_class_name, &before.volume_attributes_class_name);
+    validate_attributes_class_update(class.as_deref(), old_class.as_deref(), errs);
+}
+
+/// Validates that a volume or a claim keeps a VolumeAttributesClass once it has one.
+pub(crate) fn validate_attributes_class_update(new: Option<&str>, old: Option<&str>, errs: &mut FieldErrors) {
+    let path = "spec.volumeAttributesClassName";
+    match (new, old) {
+        (None, Some(_)) => errs.forbidden(path, "update from non-nil value to nil is forbidden"),
+        (Some(""), Some(old)) if !old.is_empty() => {
+            errs.forbidden(path, "update from non-nil value to an empty string is forbidden");
         }
+        _ => {}
     }
 }

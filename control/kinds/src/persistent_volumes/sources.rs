@@ -2,18 +2,13 @@
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36. Defaults: pkg/apis/core/v1/defaults.go.
 
-use corten_api::api::core::v1::{PersistentVolumeSpec, SecretReference};
+use corten_api::api::core::v1::{FCVolumeSource, PersistentVolumeSpec, SecretReference};
 use corten_api::field::FieldErrors;
 
-use crate::text::{dns_label, driver_name, no_backsteps, one_of, required};
+use crate::text::{default_if_empty, dns_label, driver_name, no_backsteps, one_of, required, required_dns_label};
 
 /// Applies the source's defaults.
 pub(crate) fn default(spec: &mut PersistentVolumeSpec) {
-    fn default_if_empty(field: &mut Option<String>, default: &str) {
-        if field.as_deref().is_none_or(str::is_empty) {
-            *field = Some(default.to_owned());
-        }
-    }
     if let Some(source) = &mut spec.host_path {
         source.type_.get_or_insert_default();
     }
@@ -155,30 +150,7 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
     if let Some(source) = &spec.fc
         && rules.begin("fc")
     {
-        let names = source.target_wwns.as_ref().is_some_and(|names| !names.is_empty());
-        let ids = source.wwids.as_ref().is_some_and(|ids| !ids.is_empty());
-        match (names, ids) {
-            (false, false) => {
-                let why = "must specify either targetWWNs or wwids, but not both";
-                rules.errs.required(rules.at("fc.targetWWNs"), why);
-            }
-            (true, true) => {
-                let shown = source.target_wwns.clone().unwrap_or_default();
-                rules.errs.invalid(
-                    rules.at("fc.targetWWNs"),
-                    shown,
-                    "targetWWNs and wwids can not be specified simultaneously",
-                );
-            }
-            (true, false) => match source.lun {
-                None => rules.errs.required(rules.at("fc.lun"), "lun is required if targetWWNs is specified"),
-                Some(lun) if !(0..=255).contains(&lun) => {
-                    rules.errs.invalid(rules.at("fc.lun"), lun, "must be between 0 and 255, inclusive");
-                }
-                Some(_) => {}
-            },
-            (false, true) => {}
-        }
+        validate_fc(source, &rules.at("fc"), rules.errs);
     }
     if let Some(source) = &spec.flex_volume
         && rules.begin("flexVolume")
@@ -243,12 +215,8 @@ pub(super) fn validate(spec: &PersistentVolumeSpec, path: &str, errs: &mut Field
     if let Some(source) = &spec.storageos
         && rules.begin("storageos")
     {
-        let name = source.volume_name.clone().unwrap_or_default();
-        if name.is_empty() {
-            rules.errs.required(rules.at("storageos.volumeName"), "");
-        } else {
-            dns_label(&name, &rules.at("storageos.volumeName"), rules.errs);
-        }
+        let name = source.volume_name.as_deref().unwrap_or_default();
+        required_dns_label(name, &rules.at("storageos.volumeName"), rules.errs);
         if let Some(namespace) = source.volume_namespace.as_deref().filter(|text| !text.is_empty()) {
             dns_label(namespace, &rules.at("storageos.volumeNamespace"), rules.errs);
         }
@@ -318,10 +286,7 @@ impl SourceValidator<'_, '_> {
     fn secret(&mut self, secret: &SecretReference, field: &str) {
         for (part, value) in [("name", &secret.name), ("namespace", &secret.namespace)] {
             let path = self.at(&format!("{field}.{part}"));
-            match value.as_deref().unwrap_or_default() {
-                "" => self.errs.required(path, ""),
-                value => dns_label(value, &path, self.errs),
-            }
+            required_dns_label(value.as_deref().unwrap_or_default(), &path, self.errs);
         }
     }
 }
@@ -364,5 +329,27 @@ fn validate_azure_disk(source: &corten_api::api::core::v1::AzureDiskVolumeSource
     if !managed && !uri.is_empty() && !uri.starts_with("http") {
         let form = "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd";
         rules.errs.not_supported(rules.at("azureDisk.diskURI"), uri, &[form]);
+    }
+}
+
+/// Validates a Fibre Channel source, which is the same in a pod's volume.
+pub(crate) fn validate_fc(source: &FCVolumeSource, path: &str, errs: &mut FieldErrors) {
+    let has = |list: &Option<Vec<String>>| list.as_ref().is_some_and(|list| !list.is_empty());
+    match (has(&source.target_wwns), has(&source.wwids)) {
+        (false, false) => {
+            errs.required(format!("{path}.targetWWNs"), "must specify either targetWWNs or wwids, but not both");
+        }
+        (true, true) => {
+            let why = "targetWWNs and wwids can not be specified simultaneously";
+            errs.invalid(format!("{path}.targetWWNs"), source.target_wwns.clone().unwrap_or_default(), why);
+        }
+        (true, false) => match source.lun {
+            None => errs.required(format!("{path}.lun"), "lun is required if targetWWNs is specified"),
+            Some(lun) if !(0..=255).contains(&lun) => {
+                errs.invalid(format!("{path}.lun"), lun, "must be between 0 and 255, inclusive");
+            }
+            Some(_) => {}
+        },
+        (false, true) => {}
     }
 }

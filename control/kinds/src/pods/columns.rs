@@ -5,17 +5,17 @@
 use corten_api::api::core::v1::{Container, ContainerStatus, Pod};
 use corten_api::meta::Time;
 use corten_base::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::ColumnHead;
-use crate::table::{NAME, age, column, or_none, wide};
+use crate::table::{AGE, NAME, age, column, or_none, wide};
 
 pub(super) const COLUMNS: &[ColumnHead] = &[
     NAME,
     column("Ready"),
     column("Status"),
     column("Restarts"),
-    column("Age"),
+    AGE,
     wide("IP"),
     wide("Node"),
     wide("Nominated Node"),
@@ -34,11 +34,9 @@ pub(super) fn cells(pod: &Pod, now: Timestamp) -> Vec<Value> {
     });
     let gates_text = if gates.is_empty() { "<none>".to_owned() } else { format!("{}/{}", met.count(), gates.len()) };
     vec![
-        json!(pod.metadata.name),
         format!("{}/{}", summary.ready, summary.total).into(),
         summary.reason.into(),
         summary.restarts.into(),
-        age(pod.metadata.creation_timestamp.as_ref(), now).into(),
         or_none(ips.unwrap_or_default()).into(),
         or_none(spec.node_name.unwrap_or_default()).into(),
         or_none(status.nominated_node_name.unwrap_or_default()).into(),

@@ -8,8 +8,8 @@ use corten_api::api::core::v1::{Container, ContainerPort, PodSpec, Volume, Volum
 use corten_api::field::{FieldErrors, Problem};
 
 use super::{defaults, env, paths, probes, resources, security};
-use crate::net;
-use crate::text::label_problems;
+use crate::counts::max_items;
+use crate::{net, text};
 
 const EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 const NO_SIDECAR: &str = "may not be set for init containers without restartPolicy=Always";
@@ -135,19 +135,9 @@ fn validate_ephemeral_containers<'a>(
 
 fn validate_common(container: &Container, pod: &PodContext<'_>, path: &str, errs: &mut FieldErrors) {
     let at = |field: &str| format!("{path}.{field}");
-    if container.name.is_empty() {
-        errs.required(at("name"), "");
-    } else {
-        label_problems(&container.name).into_iter().for_each(|why| errs.invalid(at("name"), &container.name, why));
-    }
-    match container.image.as_deref() {
-        None | Some("") => errs.required(at("image"), ""),
-        Some(image) if image != image.trim() => {
-            errs.invalid(at("image"), image, "must not have leading or trailing whitespace");
-        }
-        Some(_) => {}
-    }
-    one_of(
+    text::required_dns_label(&container.name, &at("name"), errs);
+    validate_image(container, format_args!("{path}.image"), errs);
+    text::required_one_of(
         container.termination_message_policy.as_deref(),
         &["File", "FallbackToLogsOnError"],
         &at("terminationMessagePolicy"),
@@ -162,7 +152,12 @@ fn validate_common(container: &Container, pod: &PodContext<'_>, path: &str, errs
     let privileged = container.security_context.as_ref().and_then(|context| context.privileged) == Some(true);
     self::validate_mounts(mounts, devices, privileged, pod, path, errs);
     self::validate_devices(devices, mounts, pod, path, errs);
-    one_of(container.image_pull_policy.as_deref(), &["Always", "IfNotPresent", "Never"], &at("imagePullPolicy"), errs);
+    text::required_one_of(
+        container.image_pull_policy.as_deref(),
+        &["Always", "IfNotPresent", "Never"],
+        &at("imagePullPolicy"),
+        errs,
+    );
     if let Some(resources) = &container.resources {
         resources::validate_container(resources, pod.claims, &at("resources"), errs);
     }
@@ -173,35 +168,27 @@ fn validate_common(container: &Container, pod: &PodContext<'_>, path: &str, errs
     }
 }
 
-/// Validates a required enum value.
-pub(super) fn one_of(value: Option<&str>, supported: &[&str], path: &str, errs: &mut FieldErrors) {
-    match value {
-        None | Some("") => errs.required(path, ""),
-        Some(value) if !supported.contains(&value) => errs.not_supported(path, value, supported),
-        Some(_) => {}
-    }
-}
-
 fn validate_restart_policy(container: &Container, supported: &[&str], path: &str, errs: &mut FieldErrors) {
-    if let Some(policy) = container.restart_policy.as_deref().filter(|policy| !supported.contains(policy)) {
-        errs.not_supported(format!("{path}.restartPolicy"), policy, supported);
-    }
+    text::one_of(container.restart_policy.as_deref(), supported, format_args!("{path}.restartPolicy"), errs);
     let rules = container.restart_policy_rules.as_deref().unwrap_or_default();
     let rules_path = format!("{path}.restartPolicyRules");
     if !rules.is_empty() && container.restart_policy.is_none() {
         errs.required(format!("{path}.restartPolicy"), "must specify restartPolicy when restart rules are used");
     }
-    if rules.len() > 20 {
-        errs.push(&rules_path, Problem::TooMany(rules.len(), 20));
-    }
+    max_items(rules.len(), 20, &rules_path, errs);
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{rules_path}[{index}]");
-        one_of(Some(&rule.action), &["Restart", "RestartAllContainers"], &format!("{path}.action"), errs);
+        text::required_one_of(
+            Some(&rule.action),
+            &["Restart", "RestartAllContainers"],
+            &format!("{path}.action"),
+            errs,
+        );
         let Some(codes) = &rule.exit_codes else {
             errs.required(format!("{path}.exitCodes"), "must be specified");
             continue;
         };
-        one_of(Some(&codes.operator), &["In", "NotIn"], &format!("{path}.exitCodes.operator"), errs);
+        text::required_one_of(Some(&codes.operator), &["In", "NotIn"], &format!("{path}.exitCodes.operator"), errs);
         match codes.values.as_ref().map_or(0, Vec::len) {
             0 => errs.required(format!("{path}.exitCodes.values"), "must specify at least one value"),
             count if count > 255 => errs.push(format!("{path}.exitCodes.values"), Problem::TooMany(count, 255)),
@@ -219,7 +206,7 @@ fn validate_ports(ports: &[ContainerPort], path: &str, errs: &mut FieldErrors) {
             if problems.is_empty() && !names.insert(name) {
                 errs.duplicate(format!("{path}.name"), name);
             }
-            problems.into_iter().for_each(|why| errs.invalid(format!("{path}.name"), name, why));
+            text::report(problems, name, format_args!("{path}.name"), errs);
         }
         match port.container_port {
             0 => errs.required(format!("{path}.containerPort"), ""),
@@ -228,7 +215,7 @@ fn validate_ports(ports: &[ContainerPort], path: &str, errs: &mut FieldErrors) {
         if let Some(number) = port.host_port.filter(|number| *number != 0) {
             net::validate_port_number(number, &format!("{path}.hostPort"), errs);
         }
-        one_of(port.protocol.as_deref(), net::PROTOCOLS, &format!("{path}.protocol"), errs);
+        text::required_one_of(port.protocol.as_deref(), net::PROTOCOLS, &format!("{path}.protocol"), errs);
         if let Some(ip) = port.host_ip.as_deref().filter(|ip| !ip.is_empty()) {
             net::validate_ip(ip, &format!("{path}.hostIP"), errs);
         }
@@ -259,9 +246,7 @@ fn validate_mounts(
     let mut targets = HashSet::new();
     for (index, mount) in mounts.iter().enumerate() {
         let path = format!("{path}.volumeMounts[{index}]");
-        if mount.name.is_empty() {
-            errs.required(format!("{path}.name"), "");
-        }
+        text::required(&mount.name, format_args!("{path}.name"), errs);
         if !pod.volumes.contains_key(mount.name.as_str()) {
             errs.not_found(format!("{path}.name"), &mount.name);
         }
@@ -314,9 +299,7 @@ fn validate_devices(
     for (index, device) in devices.iter().enumerate() {
         let path = format!("{path}.volumeDevices[{index}]");
         let (name, target) = (device.name.as_str(), device.device_path.as_str());
-        if name.is_empty() {
-            errs.required(format!("{path}.name"), "");
-        }
+        text::required(name, format_args!("{path}.name"), errs);
         if devices[..index].iter().any(|before| before.name == name) {
             errs.invalid(format!("{path}.name"), name, "must be unique");
         }
@@ -328,9 +311,7 @@ fn validate_devices(
             }
             Some(_) => {}
         }
-        if target.is_empty() {
-            errs.required(format!("{path}.devicePath"), "");
-        }
+        text::required(target, format_args!("{path}.devicePath"), errs);
         if devices[..index].iter().any(|before| before.device_path == target) {
             errs.invalid(format!("{path}.devicePath"), target, "must be unique");
         }
@@ -343,5 +324,13 @@ fn validate_devices(
         if mounts.iter().any(|mount| mount.name == name) {
             errs.invalid(format!("{path}.name"), name, "must not already exist in volumeMounts");
         }
+    }
+}
+
+pub(super) fn validate_image(container: &Container, path: impl text::FieldPath, errs: &mut FieldErrors) {
+    let image = container.image.as_deref().unwrap_or_default();
+    text::required(image, path, errs);
+    if image != image.trim() {
+        errs.invalid(path.to_string(), image, "must not have leading or trailing whitespace");
     }
 }

@@ -8,6 +8,8 @@ use corten_api::api::core::v1::{
     ResourceRequirements, Volume,
 };
 
+use crate::text::default_if_empty;
+
 /// Applies the defaults common to pods and pod templates.
 pub(super) fn pod_spec(spec: &mut PodSpec) {
     default_if_empty(&mut spec.restart_policy, "Always");
@@ -45,12 +47,6 @@ pub(super) fn pod(spec: &mut PodSpec) {
         }
     }
     pod_resources(spec);
-}
-
-fn default_if_empty(field: &mut Option<String>, default: &str) {
-    if field.as_deref().is_none_or(str::is_empty) {
-        *field = Some(default.to_owned());
-    }
 }
 
 fn container(container: &mut Container) {

@@ -9,6 +9,7 @@ use corten_api::field::FieldErrors;
 use corten_api::{label, quantity::Quantity};
 
 use crate::config_maps::validate_key;
+use crate::text;
 
 /// Pod fields that the downward API exposes as environment variables.
 const VARIABLE_FIELDS: [&str; 9] = [
@@ -33,6 +34,7 @@ const RESOURCES: [&str; 6] = [
     "requests.ephemeral-storage",
     "requests.memory",
 ];
+const BYTE_DIVISORS: [&str; 13] = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
 /// Returns the validation error of a variable name, if any.
 fn name_problem(name: &str) -> Option<&'static str> {
@@ -150,9 +152,14 @@ pub(super) fn validate_resource_ref(
     else {
         return;
     };
-    let (allowed, what): (&[&str], &str) = if resource.ends_with(".cpu") {
-        (&["1m", "1"], "divisor's values 1m and 1 are supported with the cpu resource")
-    } else {
+    let (is_cpu, divisor) = (resource.ends_with(".cpu"), divisor.0.as_str());
+    if is_cpu && !["1m", "1"].contains(&divisor) {
+        errs.invalid(
+            format!("{path}.divisor"),
+            divisor,
+            "only divisor's values 1m and 1 are supported with the cpu resource",
+        );
+    } else if !is_cpu && !BYTE_DIVISORS.contains(&divisor) {
         let kind = if resource.ends_with("memory") {
             "memory"
         } else if huge {
@@ -160,32 +167,13 @@ pub(super) fn validate_resource_ref(
         } else {
             "local ephemeral storage"
         };
-        (
-            &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"],
-            match kind {
-                "memory" => {
-                    "divisor's values 1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with the memory resource"
-                }
-                "hugepages" => {
-                    "divisor's values 1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with the hugepages resource"
-                }
-                _ => {
-                    "divisor's values 1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with the local ephemeral storage resource"
-                }
-            },
-        )
-    };
-    if !allowed.contains(&divisor.0.as_str()) {
-        errs.invalid(format!("{path}.divisor"), &divisor.0, format!("only {what}"));
+        let why = format!("only divisor's values {} are supported with the {kind} resource", BYTE_DIVISORS.join(", "));
+        errs.invalid(format!("{path}.divisor"), divisor, why);
     }
 }
 
 fn validate_key_ref(name: &str, key: &str, path: &str, errs: &mut FieldErrors) {
-    if name.is_empty() {
-        errs.required(format!("{path}.name"), "");
-    } else {
-        label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(format!("{path}.name"), name, why));
-    }
+    text::required_subdomain(name, format_args!("{path}.name"), errs);
     if key.is_empty() {
         errs.required(format!("{path}.key"), "");
     } else {
@@ -232,11 +220,7 @@ pub(super) fn validate_env_from(sources: &[EnvFromSource], path: &str, errs: &mu
         for (field, name) in names {
             let Some(name) = name else { continue };
             let path = format!("{path}.{field}.name");
-            if name.is_empty() {
-                errs.required(path, "");
-            } else {
-                label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(&path, name, why));
-            }
+            text::required_subdomain(name, &path, errs);
         }
         match names.iter().filter(|(_, name)| name.is_some()).count() {
             0 => errs.invalid(path, "", "must specify one of: `configMapRef` or `secretRef`"),

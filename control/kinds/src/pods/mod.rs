@@ -27,7 +27,7 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use crate::kind::{Kind, selector_value, value_at};
+use crate::kind::{Kind, names_of, selector_value, value_at};
 use crate::{ColumnHead, Deletion, ProxyTarget, Subresource, WriteContext};
 
 pub(crate) use scheduling::validate_toleration;
@@ -37,15 +37,7 @@ pub(crate) struct Pods;
 impl Kind for Pods {
     type Object = Pod;
 
-    const NAMES: Names<'static> = Names {
-        group: "",
-        version: "v1",
-        kind: "Pod",
-        plural: "pods",
-        singular: "pod",
-        short: &["po"],
-        categories: &["all"],
-    };
+    const NAMES: Names<'static> = Names { short: &["po"], categories: &["all"], ..names_of::<Pod>("pod") };
     const SUBRESOURCES: &'static [Subresource] = &[
         Subresource::Status,
         Subresource::Binding,

@@ -6,15 +6,14 @@ use corten_api::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Volume, Volume
 use corten_api::field::FieldErrors;
 
 use super::env;
+use crate::text;
 
 /// Validates a relative path without `..` segments.
 pub(super) fn validate_descending(value: &str, path: &str, errs: &mut FieldErrors) {
     if value.starts_with('/') {
         errs.invalid(path, value, "must be a relative path");
     }
-    if value.split('/').any(|part| part == "..") {
-        errs.invalid(path, value, "must not contain '..'");
-    }
+    text::no_backsteps(value, path, errs);
 }
 
 /// Validates the path of a projected file. Names that start with `..` are reserved for the atomic writer.
@@ -79,9 +78,7 @@ fn validate_projection(source: &VolumeProjection, path: &str, errs: &mut FieldEr
 fn validate_key_items(items: Option<&[KeyToPath]>, path: &str, errs: &mut FieldErrors) {
     for (index, item) in items.unwrap_or_default().iter().enumerate() {
         let path = format!("{path}.items[{index}]");
-        if item.key.is_empty() {
-            errs.required(format!("{path}.key"), "");
-        }
+        text::required(&item.key, format_args!("{path}.key"), errs);
         validate_file_path(&item.path, &format!("{path}.path"), errs);
     }
 }

@@ -7,7 +7,7 @@ use corten_api::api::core::v1::{
 };
 use corten_api::field::FieldErrors;
 
-use crate::net;
+use crate::{net, text};
 
 /// Validates a container's probes.
 pub(super) fn validate_probes(container: &Container, path: &str, errs: &mut FieldErrors) {
@@ -158,9 +158,7 @@ fn validate_http_get(action: &HTTPGetAction, path: &str, errs: &mut FieldErrors)
     }
     net::validate_port_or_name(&action.port, &format!("{path}.port"), errs);
     let scheme = action.scheme.as_deref().unwrap_or_default();
-    if !["HTTP", "HTTPS"].contains(&scheme) {
-        errs.not_supported(format!("{path}.scheme"), scheme, &["HTTP", "HTTPS"]);
-    }
+    text::one_of(Some(scheme), &["HTTP", "HTTPS"], format_args!("{path}.scheme"), errs);
     for (index, header) in action.http_headers.iter().flatten().enumerate() {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
         if header.name.is_empty() || !header.name.chars().all(is_allowed) {

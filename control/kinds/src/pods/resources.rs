@@ -10,6 +10,8 @@ use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQu
 use corten_api::label;
 use corten_api::quantity::Quantity;
 
+use crate::text;
+
 const HUGE_PAGES_PREFIX: &str = "hugepages-";
 const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
@@ -136,7 +138,7 @@ fn validate_requests_within_limits(
 fn validate_resource_name(name: &str, path: &str, errs: &mut FieldErrors) {
     let problems = label::key_problems(name);
     if !problems.is_empty() {
-        problems.into_iter().for_each(|why| errs.invalid(path, name, why));
+        text::report(problems, name, path, errs);
     } else if !name.contains('/') {
         if !is_standard(name) {
             errs.invalid(path, name, "must be a standard resource for containers");

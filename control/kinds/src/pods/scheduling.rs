@@ -6,10 +6,8 @@ use corten_api::api::core::v1::{
     Affinity, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
 use corten_api::field::FieldErrors;
-use corten_api::label;
 
-use crate::selectors;
-use crate::text::label_problems;
+use crate::{selectors, text};
 
 const POSITIVE: &str = "must be greater than zero";
 const NO_SELECTOR: &str = "must not be specified when labelSelector is not set";
@@ -79,14 +77,14 @@ fn validate_topology_key(key: &str, path: &str, errs: &mut FieldErrors) {
     if key.is_empty() {
         return errs.required(path, "can not be empty");
     }
-    label::key_problems(key).into_iter().for_each(|why| errs.invalid(&path, key, why));
+    text::qualified_name(key, &path, errs);
 }
 
 fn validate_pod_affinity_term(term: &PodAffinityTerm, path: &str, errs: &mut FieldErrors) {
     selectors::validate_optional(term.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
     selectors::validate_optional(term.namespace_selector.as_ref(), &format!("{path}.namespaceSelector"), errs);
     for name in term.namespaces.iter().flatten() {
-        label_problems(name).into_iter().for_each(|why| errs.invalid(format!("{path}.namespace"), name, why));
+        text::dns_label(name, format_args!("{path}.namespace"), errs);
     }
     let match_keys = term.match_label_keys.as_deref().unwrap_or_default();
     let mismatch_keys = term.mismatch_label_keys.as_deref().unwrap_or_default();
@@ -96,7 +94,7 @@ fn validate_pod_affinity_term(term: &PodAffinityTerm, path: &str, errs: &mut Fie
             errs.forbidden(&path, NO_SELECTOR);
         }
         for (index, key) in keys.iter().enumerate() {
-            label::key_problems(key).into_iter().for_each(|why| errs.invalid(format!("{path}[{index}]"), key, why));
+            text::qualified_name(key, format_args!("{path}[{index}]"), errs);
         }
     }
     for (index, key) in match_keys.iter().enumerate().filter(|(_, key)| mismatch_keys.contains(key)) {
@@ -115,9 +113,7 @@ fn validate_topology_spread(constraints: &[TopologySpreadConstraint], path: &str
         validate_topology_key(&constraint.topology_key, &path, errs);
         let unsatisfiable = constraint.when_unsatisfiable.as_str();
         let known = ["DoNotSchedule", "ScheduleAnyway"];
-        if !known.contains(&unsatisfiable) {
-            errs.not_supported(format!("{path}.whenUnsatisfiable"), unsatisfiable, &known);
-        }
+        text::one_of(Some(unsatisfiable), &known, format_args!("{path}.whenUnsatisfiable"), errs);
         let same = |other: &TopologySpreadConstraint| {
             other.topology_key == constraint.topology_key && other.when_unsatisfiable == unsatisfiable
         };
@@ -138,9 +134,7 @@ fn validate_topology_spread(constraints: &[TopologySpreadConstraint], path: &str
             ("nodeAffinityPolicy", &constraint.node_affinity_policy),
             ("nodeTaintsPolicy", &constraint.node_taints_policy),
         ] {
-            if let Some(policy) = policy.as_deref().filter(|policy| !["Honor", "Ignore"].contains(policy)) {
-                errs.not_supported(format!("{path}.{field}"), policy, &["Honor", "Ignore"]);
-            }
+            text::one_of(policy.as_deref(), &["Honor", "Ignore"], format_args!("{path}.{field}"), errs);
         }
         selectors::validate_optional(constraint.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
         let keys = constraint.match_label_keys.as_deref().unwrap_or_default();
@@ -153,7 +147,7 @@ fn validate_topology_spread(constraints: &[TopologySpreadConstraint], path: &str
         };
         for (index, key) in keys.iter().enumerate() {
             let path = format!("{path}[{index}]");
-            label::key_problems(key).into_iter().for_each(|why| errs.invalid(&path, key, why));
+            text::qualified_name(key, &path, errs);
             let labelled = selector.match_labels.iter().flatten().any(|(label, _)| label == key);
             if labelled || selector.match_expressions.iter().flatten().any(|expression| expression.key == *key) {
                 errs.invalid(path, key, "exists in both matchLabelKeys and labelSelector");
@@ -166,8 +160,8 @@ pub(crate) fn validate_toleration(toleration: &Toleration, path: &str, errs: &mu
     let key = toleration.key.as_deref().unwrap_or_default();
     let operator = toleration.operator.as_deref().unwrap_or_default();
     let value = toleration.value.as_deref().unwrap_or_default();
-    for why in Some(key).filter(|key| !key.is_empty()).map_or_else(Vec::new, label::key_problems) {
-        errs.invalid(format!("{path}.key"), key, why);
+    if !key.is_empty() {
+        text::qualified_name(key, format_args!("{path}.key"), errs);
     }
     let operator_path = format!("{path}.operator");
     if key.is_empty() && operator != "Exists" {
@@ -180,8 +174,7 @@ pub(crate) fn validate_toleration(toleration: &Toleration, path: &str, errs: &mu
     }
     match operator {
         "Equal" | "" => {
-            let problems = label::value_problems(value);
-            problems.into_iter().for_each(|why| errs.invalid(&operator_path, value, why));
+            text::label_value(value, &operator_path, errs);
         }
         "Exists" if !value.is_empty() => {
             errs.invalid(operator_path, value, "value must be empty when `operator` is 'Exists'");

@@ -8,10 +8,9 @@ use corten_api::api::core::v1::{
     AppArmorProfile, PodSecurityContext, PodSpec, SeccompProfile, SecurityContext, WindowsSecurityContextOptions,
 };
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::label;
 
 use super::paths::validate_descending;
-use crate::selectors::invalid_json;
+use crate::text;
 
 const USER_RANGE: &str = "must be between 0 and 2147483647, inclusive";
 const NOT_ON_WINDOWS: &str = "cannot be set for a windows pod";
@@ -19,12 +18,6 @@ const NOT_ON_WINDOWS: &str = "cannot be set for a windows pod";
 fn validate_id(id: Option<i64>, path: &str, errs: &mut FieldErrors) {
     if let Some(id) = id.filter(|id| !(0..=i64::from(i32::MAX)).contains(id)) {
         errs.invalid(path, id, USER_RANGE);
-    }
-}
-
-fn one_of(value: Option<&str>, supported: &[&str], path: &str, errs: &mut FieldErrors) {
-    if let Some(value) = value.filter(|value| !supported.contains(value)) {
-        errs.not_supported(path, value, supported);
     }
 }
 
@@ -39,7 +32,7 @@ pub(super) fn validate_container(
     validate_id(context.run_as_user, &at("runAsUser"), errs);
     validate_id(context.run_as_group, &at("runAsGroup"), errs);
     if let Some(mount) = &context.proc_mount {
-        one_of(Some(mount), &["Default", "Unmasked"], &at("procMount"), errs);
+        text::one_of(Some(mount), &["Default", "Unmasked"], &at("procMount"), errs);
         if mount == "Unmasked" && host_users != Some(false) {
             errs.invalid(at("procMount"), mount, "`hostUsers` must be false to use `Unmasked`");
         }
@@ -50,12 +43,12 @@ pub(super) fn validate_container(
     if context.allow_privilege_escalation == Some(false) {
         if context.privileged == Some(true) {
             let why = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
-            invalid_json(errs, path, context, why);
+            text::invalid_value(context, why, path, errs);
         }
         let added = context.capabilities.as_ref().and_then(|capabilities| capabilities.add.as_ref());
         if added.into_iter().flatten().any(|capability| capability == "CAP_SYS_ADMIN") {
             let why = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-            invalid_json(errs, path, context, why);
+            text::invalid_value(context, why, path, errs);
         }
     }
     if let Some(options) = &context.windows_options {
@@ -76,7 +69,7 @@ fn validate_seccomp(profile: &SeccompProfile, path: &str, errs: &mut FieldErrors
     }
     match profile.type_.as_str() {
         "" => errs.required(kind, "type is required when seccompProfile is set"),
-        word => one_of(Some(word), &["Localhost", "RuntimeDefault", "Unconfined"], &kind, errs),
+        word => text::one_of(Some(word), &["Localhost", "RuntimeDefault", "Unconfined"], &kind, errs),
     }
 }
 
@@ -100,7 +93,7 @@ fn validate_app_armor(profile: &AppArmorProfile, path: &str, errs: &mut FieldErr
     }
     match profile.type_.as_str() {
         "" => errs.required(kind, "type is required when appArmorProfile is set"),
-        word => one_of(Some(word), &["Localhost", "RuntimeDefault", "Unconfined"], &kind, errs),
+        word => text::one_of(Some(word), &["Localhost", "RuntimeDefault", "Unconfined"], &kind, errs),
     }
 }
 
@@ -108,7 +101,7 @@ fn validate_windows_options(options: &WindowsSecurityContextOptions, path: &str,
     const MAX_GMSA_SPEC_BYTES: usize = 64 << 10;
     if let Some(name) = &options.gmsa_credential_spec_name {
         let path = format!("{path}.gmsaCredentialSpecName");
-        label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(&path, name, why));
+        text::subdomain(name, &path, errs);
     }
     if let Some(spec) = &options.gmsa_credential_spec {
         let path = format!("{path}.gmsaCredentialSpec");
@@ -181,11 +174,11 @@ pub(super) fn validate_pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
     validate_sysctls(context, spec, &at("sysctls"), errs);
     let change = context.fs_group_change_policy.as_deref();
-    one_of(change, &["Always", "OnRootMismatch"], &at("fsGroupChangePolicy"), errs);
+    text::one_of(change, &["Always", "OnRootMismatch"], &at("fsGroupChangePolicy"), errs);
     let groups = context.supplemental_groups_policy.as_deref();
-    one_of(groups, &["Merge", "Strict"], &at("supplementalGroupsPolicy"), errs);
+    text::one_of(groups, &["Merge", "Strict"], &at("supplementalGroupsPolicy"), errs);
     let linux = context.se_linux_change_policy.as_deref();
-    one_of(linux, &["MountOption", "Recursive"], &at("seLinuxChangePolicy"), errs);
+    text::one_of(linux, &["MountOption", "Recursive"], &at("seLinuxChangePolicy"), errs);
     if let Some(profile) = &context.seccomp_profile {
         validate_seccomp(profile, &at("seccompProfile"), errs);
     }

@@ -5,9 +5,8 @@
 
 use corten_api::api::core::v1::{ContainerStatus, PodIP, PodSpec, PodStatus};
 use corten_api::field::FieldErrors;
-use corten_api::label;
 
-use crate::{counts, net};
+use crate::{net, text};
 
 /// Preserves fields that the writer omitted, since it may not know fields that other components set. Also synchronizes
 /// `podIP` and `podIPs`.
@@ -34,18 +33,14 @@ pub(super) fn prepare(status: &mut PodStatus, before: &PodStatus) {
 /// Validates a status update.
 pub(super) fn validate(status: &PodStatus, before: &PodStatus, spec: &PodSpec, errs: &mut FieldErrors) {
     for (index, condition) in status.conditions.iter().flatten().enumerate() {
-        for why in label::key_problems(&condition.type_) {
-            // The path is upstream's.
-            errs.invalid(format!("metadata.conditions[{index}].Type"), &condition.type_, why);
-        }
+        // The path is upstream's.
+        text::qualified_name(&condition.type_, format_args!("metadata.conditions[{index}].Type"), errs);
     }
     let nominated = status.nominated_node_name.as_deref().unwrap_or_default();
     if !nominated.is_empty() && status.nominated_node_name != before.nominated_node_name {
-        for why in label::subdomain_problems(nominated) {
-            errs.invalid("status.nominatedNodeName", nominated, why);
-        }
+        text::subdomain(nominated, "status.nominatedNodeName", errs);
     }
-    counts::immutable(&status.qos_class, &before.qos_class, "status.qosClass", errs);
+    text::unchanged(&status.qos_class, &before.qos_class, "status.qosClass", errs);
     // Init containers are exempt: they rerun if the node has lost their results.
     let containers = (&status.container_statuses, &before.container_statuses);
     if !has_container_restart_policies(spec) {

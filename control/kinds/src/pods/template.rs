@@ -8,7 +8,7 @@ use corten_api::meta::{LabelSelector, ObjectMeta};
 use corten_api::selector::Labels;
 
 use super::{defaults, validate as pods};
-use crate::{counts, meta, selectors};
+use crate::{meta, selectors, text};
 
 const NO_MATCH: &str = "`selector` does not match template `labels`";
 
@@ -71,7 +71,7 @@ pub(crate) fn validate_match(selector: &LabelSelector, template: &PodTemplateSpe
     let labels = labels(template);
     let parsed = Labels::from_selector(selector);
     if selectors::is_empty(selector) || parsed.is_ok_and(|parsed| !parsed.matches(&labels)) {
-        counts::invalid(format!("{path}.metadata.labels"), &labels, NO_MATCH, errs);
+        text::invalid_value(&labels, NO_MATCH, format_args!("{path}.metadata.labels"), errs);
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn validate_map_match(
 ) {
     let labels = labels(template);
     if !Labels::from_map(selector).matches(&labels) {
-        counts::invalid(format!("{path}.metadata.labels"), &labels, NO_MATCH, errs);
+        text::invalid_value(&labels, NO_MATCH, format_args!("{path}.metadata.labels"), errs);
     }
 }
 
@@ -100,10 +100,10 @@ pub(crate) fn name_warnings(metadata: &ObjectMeta) -> Vec<String> {
 }
 
 /// Returns the warnings for a new or changed template; none for an unchanged one.
-pub(crate) fn warnings(template: &PodTemplateSpec, old: Option<&PodTemplateSpec>, path: &str) -> Vec<String> {
-    match &template.spec {
-        Some(spec) if old != Some(template) => {
-            super::warnings::spec(spec, template.metadata.as_ref(), &format!("{path}."))
+pub(crate) fn warnings(new: Option<&PodTemplateSpec>, old: Option<&PodTemplateSpec>, path: &str) -> Vec<String> {
+    match new {
+        Some(PodTemplateSpec { metadata, spec: Some(spec) }) if old != new => {
+            super::warnings::spec(spec, metadata.as_ref(), &format!("{path}."))
         }
         _ => Vec::new(),
     }
@@ -121,6 +121,6 @@ pub(crate) fn validate_replicas(selector: &LabelSelector, template: &PodTemplate
 /// Validates that the selector is unchanged.
 pub(crate) fn validate_selector_update(new: &LabelSelector, old: Option<&LabelSelector>, errs: &mut FieldErrors) {
     if let Some(old) = old {
-        counts::immutable(new, old, "spec.selector", errs);
+        text::unchanged(new, old, "spec.selector", errs);
     }
 }

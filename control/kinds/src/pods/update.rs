@@ -10,6 +10,7 @@ use corten_api::field::FieldErrors;
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 
+use super::containers::validate_image;
 use super::scheduling;
 
 const FORBIDDEN_UPDATE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
@@ -23,14 +24,7 @@ pub(super) fn validate(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
             return errs.forbidden(format!("spec.{field}"), "pod updates may not add or remove containers");
         }
         for (index, container) in after.iter().enumerate() {
-            let path = format!("spec.{field}[{index}].image");
-            match container.image.as_deref() {
-                None | Some("") => errs.required(path, ""),
-                Some(image) if image != image.trim() => {
-                    errs.invalid(path, image, "must not have leading or trailing whitespace");
-                }
-                Some(_) => {}
-            }
+            validate_image(container, format_args!("spec.{field}[{index}].image"), errs);
         }
     }
     if !validate_deadline(new, old, errs) {

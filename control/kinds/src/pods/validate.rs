@@ -9,9 +9,7 @@ use corten_api::field::FieldErrors;
 use corten_api::label;
 
 use super::{containers, resources, scheduling, security, volumes};
-use crate::net;
-use crate::selectors::invalid_json;
-use crate::text::label_problems;
+use crate::{net, text};
 
 /// Validates the spec of a pod or pod template.
 pub(crate) fn pod_spec(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
@@ -33,7 +31,7 @@ pub(crate) fn pod_spec(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
         net::validate_ip(&alias.ip, &at(&format!("hostAliases[{index}].ip")), errs);
         for (host_index, host) in alias.hostnames.iter().flatten().enumerate() {
             let path = at(&format!("hostAliases[{index}].hostnames[{host_index}]"));
-            label::subdomain_problems(host).into_iter().for_each(|why| errs.invalid(&path, host, why));
+            text::subdomain(host, &path, errs);
         }
     }
     if let Some(seconds) = spec.active_deadline_seconds.filter(|seconds| !(1..=i64::from(i32::MAX)).contains(seconds)) {
@@ -56,13 +54,17 @@ pub(super) fn new_pod(spec: &PodSpec, errs: &mut FieldErrors) {
 }
 
 fn validate_policies(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
-    let one_of = containers::one_of;
-    one_of(spec.restart_policy.as_deref(), &["Always", "OnFailure", "Never"], &format!("{path}.restartPolicy"), errs);
+    text::required_one_of(
+        spec.restart_policy.as_deref(),
+        &["Always", "OnFailure", "Never"],
+        &format!("{path}.restartPolicy"),
+        errs,
+    );
     let dns = ["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
-    one_of(spec.dns_policy.as_deref(), &dns, &format!("{path}.dnsPolicy"), errs);
+    text::required_one_of(spec.dns_policy.as_deref(), &dns, &format!("{path}.dnsPolicy"), errs);
     if let Some(policy) = &spec.preemption_policy {
         let known = ["Never", "PreemptLowerPriority"];
-        one_of(Some(policy), &known, &format!("{path}.preemptionPolicy"), errs);
+        text::required_one_of(Some(policy), &known, &format!("{path}.preemptionPolicy"), errs);
     }
 }
 
@@ -74,13 +76,13 @@ fn validate_names(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
         ("priorityClassName", &spec.priority_class_name),
         ("runtimeClassName", &spec.runtime_class_name),
     ] {
-        for why in value.iter().filter(|value| !value.is_empty()).flat_map(|value| label::subdomain_problems(value)) {
-            errs.invalid(format!("{path}.{field}"), value.as_deref().unwrap_or_default(), why);
+        if let Some(name) = value.as_deref().filter(|name| !name.is_empty()) {
+            text::subdomain(name, format_args!("{path}.{field}"), errs);
         }
     }
     for (field, value) in [("hostname", &spec.hostname), ("subdomain", &spec.subdomain)] {
-        for why in value.iter().filter(|value| !value.is_empty()).flat_map(|value| label_problems(value)) {
-            errs.invalid(format!("{path}.{field}"), value.as_deref().unwrap_or_default(), why);
+        if let Some(name) = value.as_deref().filter(|name| !name.is_empty()) {
+            text::dns_label(name, format_args!("{path}.{field}"), errs);
         }
     }
     if let Some(name) = &spec.hostname_override {
@@ -88,7 +90,7 @@ fn validate_names(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
         if name.len() > 64 {
             errs.invalid(&path, name, "must be no more than 64 bytes");
         }
-        label::subdomain_problems(name).into_iter().for_each(|why| errs.invalid(&path, name, why));
+        text::subdomain(name, &path, errs);
         if spec.set_hostname_as_fqdn == Some(true) {
             errs.forbidden(&path, "cannot be specified when `setHostnameAsFQDN` is true");
         }
@@ -111,18 +113,16 @@ fn validate_resource_claims<'a>(
         } else if !names.insert(claim.name.as_str()) {
             errs.duplicate(format!("{path}.name"), &claim.name);
         } else {
-            label_problems(&claim.name)
-                .into_iter()
-                .for_each(|why| errs.invalid(format!("{path}.name"), &claim.name, why));
+            text::dns_label(&claim.name, format_args!("{path}.name"), errs);
         }
         match (&claim.resource_claim_name, &claim.resource_claim_template_name) {
             (Some(_), Some(_)) => {
                 let why = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified";
-                invalid_json(errs, &path, claim, why);
+                text::invalid_value(claim, why, &path, errs);
             }
             (None, None) => {
                 let why = "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`";
-                invalid_json(errs, &path, claim, why);
+                text::invalid_value(claim, why, &path, errs);
             }
             _ => {}
         }
@@ -130,10 +130,9 @@ fn validate_resource_claims<'a>(
             ("resourceClaimName", &claim.resource_claim_name),
             ("resourceClaimTemplateName", &claim.resource_claim_template_name),
         ] {
-            let problems = name.as_ref().map_or_else(Vec::new, |name| label::subdomain_problems(name));
-            problems
-                .into_iter()
-                .for_each(|why| errs.invalid(format!("{path}.{field}"), name.clone().unwrap_or_default(), why));
+            if let Some(name) = name {
+                text::subdomain(name, format_args!("{path}.{field}"), errs);
+            }
         }
     }
     names
@@ -142,13 +141,12 @@ fn validate_resource_claims<'a>(
 fn validate_gates(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     for (index, gate) in spec.readiness_gates.iter().flatten().enumerate() {
         let path = format!("{path}.readinessGates[{index}].conditionType");
-        let problems = label::key_problems(&gate.condition_type);
-        problems.into_iter().for_each(|why| errs.invalid(&path, &gate.condition_type, why));
+        text::qualified_name(&gate.condition_type, &path, errs);
     }
     let mut names = HashSet::new();
     for (index, gate) in spec.scheduling_gates.iter().flatten().enumerate() {
         let path = format!("{path}.schedulingGates[{index}]");
-        label::key_problems(&gate.name).into_iter().for_each(|why| errs.invalid(&path, &gate.name, why));
+        text::qualified_name(&gate.name, &path, errs);
         if !names.insert(&gate.name) {
             errs.duplicate(path, &gate.name);
         }
@@ -175,7 +173,7 @@ fn validate_dns_config(config: Option<&PodDNSConfig>, policy: Option<&str>, path
     }
     if servers.len() > MAX_NAMESERVERS {
         let why = format!("must not have more than {MAX_NAMESERVERS} nameservers");
-        invalid_json(errs, format!("{path}.nameservers"), &servers, &why);
+        text::invalid_value(&servers, &why, format_args!("{path}.nameservers"), errs);
     }
     for (index, server) in servers.iter().enumerate() {
         net::validate_ip(server, &format!("{path}.nameservers[{index}]"), errs);
@@ -183,19 +181,19 @@ fn validate_dns_config(config: Option<&PodDNSConfig>, policy: Option<&str>, path
     let searches = config.searches.as_deref().unwrap_or_default();
     if searches.len() > MAX_SEARCH_PATHS {
         let why = format!("must not have more than {MAX_SEARCH_PATHS} search paths");
-        invalid_json(errs, format!("{path}.searches"), &searches, &why);
+        text::invalid_value(&searches, &why, format_args!("{path}.searches"), errs);
     }
     if searches.join(" ").len() > MAX_SEARCH_LIST_CHARS {
         let why =
             format!("must not have more than {MAX_SEARCH_LIST_CHARS} characters (including spaces) in the search list");
-        invalid_json(errs, format!("{path}.searches"), &searches, &why);
+        text::invalid_value(&searches, &why, format_args!("{path}.searches"), errs);
     }
     for (index, search) in searches.iter().enumerate().filter(|(_, search)| *search != ".") {
         // Allow underscores, and the trailing dot of a fully qualified name.
         let plain = search.strip_suffix('.').unwrap_or(search).replace('_', "-");
         let plain = plain.trim_start_matches('-');
         let path = format!("{path}.searches[{index}]");
-        label::subdomain_problems(plain).into_iter().for_each(|why| errs.invalid(&path, search, why));
+        text::report(label::subdomain_problems(plain), search, &path, errs);
     }
     for (index, option) in config.options.iter().flatten().enumerate() {
         if option.name.as_deref().is_none_or(str::is_empty) {

@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, HashSet};
 use corten_api::Typed;
 use corten_api::api::core::v1::{ProjectedVolumeSource, Volume, VolumeProjection};
 use corten_api::field::FieldErrors;
-use corten_api::label;
 use corten_api::quantity::Quantity;
 use serde_json::Value;
 
 use super::paths;
-use crate::text::label_problems;
-use crate::{net, selectors};
+use crate::persistent_volumes::validate_fc;
+use crate::{net, selectors, text};
 
 const INVALID_MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 
@@ -22,12 +21,7 @@ pub(super) fn validate<'a>(volumes: &'a [Volume], path: &str, errs: &mut FieldEr
     let mut names = BTreeMap::new();
     for (index, volume) in volumes.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        if volume.name.is_empty() {
-            errs.required(format!("{path}.name"), "");
-        } else {
-            let problems = label_problems(&volume.name);
-            problems.into_iter().for_each(|why| errs.invalid(format!("{path}.name"), &volume.name, why));
-        }
+        text::required_dns_label(&volume.name, format_args!("{path}.name"), errs);
         if names.insert(volume.name.as_str(), volume).is_some() {
             errs.duplicate(format!("{path}.name"), &volume.name);
         }
@@ -98,14 +92,10 @@ fn validate_type_specific(volume: &Volume, path: &str, errs: &mut FieldErrors) {
         errs.forbidden(format!("{path}.sizeLimit"), "SizeLimit field must be a valid resource quantity");
     }
     if let Some(source) = &volume.host_path {
-        if source.path.split('/').any(|part| part == "..") {
-            errs.invalid(format!("{path}.path"), &source.path, "must not contain '..'");
-        }
+        text::no_backsteps(&source.path, format_args!("{path}.path"), errs);
         let known =
             ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
-        if let Some(kind) = source.type_.as_deref().filter(|kind| !known.contains(kind)) {
-            errs.not_supported(format!("{path}.type"), kind, &known);
-        }
+        text::one_of(source.type_.as_deref(), &known, format_args!("{path}.type"), errs);
     }
     if let Some(source) = &volume.git_repo
         && let Some(directory) = source.directory.as_deref().filter(|directory| !directory.is_empty())
@@ -132,24 +122,7 @@ fn validate_type_specific(volume: &Volume, path: &str, errs: &mut FieldErrors) {
         }
     }
     if let Some(source) = &volume.fc {
-        let has = |list: &Option<Vec<String>>| list.as_ref().is_some_and(|list| !list.is_empty());
-        match (has(&source.target_wwns), has(&source.wwids)) {
-            (false, false) => {
-                errs.required(format!("{path}.targetWWNs"), "must specify either targetWWNs or wwids, but not both");
-            }
-            (true, true) => {
-                let why = "targetWWNs and wwids can not be specified simultaneously";
-                errs.invalid(format!("{path}.targetWWNs"), source.target_wwns.clone().unwrap_or_default(), why);
-            }
-            (true, false) => match source.lun {
-                None => errs.required(format!("{path}.lun"), "lun is required if targetWWNs is specified"),
-                Some(lun) if !(0..=255).contains(&lun) => {
-                    errs.invalid(format!("{path}.lun"), lun, "must be between 0 and 255, inclusive");
-                }
-                Some(_) => {}
-            },
-            (false, true) => {}
-        }
+        validate_fc(source, path, errs);
     }
     if let Some(source) = &volume.flocker {
         let filled = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
@@ -163,22 +136,15 @@ fn validate_type_specific(volume: &Volume, path: &str, errs: &mut FieldErrors) {
     }
     if let Some(source) = &volume.azure_disk {
         let modes = ["None", "ReadOnly", "ReadWrite"];
-        if let Some(mode) = source.caching_mode.as_deref().filter(|mode| !modes.contains(mode)) {
-            errs.not_supported(format!("{path}.cachingMode"), mode, &modes);
-        }
+        text::one_of(source.caching_mode.as_deref(), &modes, format_args!("{path}.cachingMode"), errs);
         let kinds = ["Dedicated", "Managed", "Shared"];
-        if let Some(kind) = source.kind.as_deref().filter(|kind| !kinds.contains(kind)) {
-            errs.not_supported(format!("{path}.kind"), kind, &kinds);
-        }
+        text::one_of(source.kind.as_deref(), &kinds, format_args!("{path}.kind"), errs);
     }
     if let Some(source) = &volume.csi {
-        let path = format!("{path}.driver");
-        if source.driver.len() > 63 {
-            errs.push(&path, corten_api::field::Problem::TooLong(63));
+        // An empty name is reported with the other required fields.
+        if !source.driver.is_empty() {
+            text::driver_name(&source.driver, format_args!("{path}.driver"), errs);
         }
-        let lower = source.driver.to_lowercase();
-        let problems = if lower.is_empty() { Vec::new() } else { label::subdomain_problems(&lower) };
-        problems.into_iter().for_each(|why| errs.invalid(&path, &source.driver, why));
     }
     if let Some(source) = &volume.image {
         let known = ["Always", "IfNotPresent", "Never"];
@@ -301,9 +267,7 @@ fn validate_projection(part: &VolumeProjection, path: &str, files: &mut HashSet<
         let path = format!("{path}.podCertificate");
         net::validate_domain_prefixed_path(&certificate.signer_name, &format!("{path}.signerName"), errs);
         let types = ["ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519", "RSA3072", "RSA4096"];
-        if !types.contains(&certificate.key_type.as_str()) {
-            errs.not_supported(format!("{path}.keyType"), &certificate.key_type, &types);
-        }
+        text::one_of(Some(&certificate.key_type), &types, format_args!("{path}.keyType"), errs);
         for (field, file) in [
             ("credentialBundlePath", &certificate.credential_bundle_path),
             ("keyPath", &certificate.key_path),

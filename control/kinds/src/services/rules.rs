@@ -8,15 +8,13 @@ use std::net::IpAddr;
 use corten_api::IntOrString;
 use corten_api::api::core::v1::{ServicePort, ServiceSpec};
 use corten_api::field::{FieldErrors, Problem};
-use corten_api::label;
 use serde_json::json;
 
 use super::NODE_PORTS;
 use super::families::family_of;
 use crate::common_warnings::non_canonical_ip;
-use crate::net;
-use crate::selectors::invalid_json;
-use crate::text::label_problems;
+use crate::text::default_if_empty;
+use crate::{net, text};
 
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 const MAX_AFFINITY_SECONDS: i32 = 86_400;
@@ -47,11 +45,6 @@ pub(super) fn needs_health_check(spec: &ServiceSpec) -> bool {
 }
 
 pub(super) fn default(spec: &mut ServiceSpec) {
-    let default_if_empty = |field: &mut Option<String>, value: &str| {
-        if field.as_deref().is_none_or(str::is_empty) {
-            *field = Some(value.to_owned());
-        }
-    };
     default_if_empty(&mut spec.session_affinity, "None");
     if spec.session_affinity.as_deref() == Some("ClientIP") {
         let client = spec.session_affinity_config.get_or_insert_default().client_ip.get_or_insert_default();
@@ -184,13 +177,7 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
             }
             let name = spec.external_name.as_deref().unwrap_or_default();
             let name = name.strip_suffix('.').unwrap_or(name);
-            if name.is_empty() {
-                errs.required("spec.externalName", "");
-            } else {
-                label::subdomain_problems(name)
-                    .into_iter()
-                    .for_each(|why| errs.invalid("spec.externalName", name, why));
-            }
+            text::required_subdomain(name, "spec.externalName", errs);
         }
         _ => {}
     }
@@ -217,11 +204,7 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
             validate_endpoint_ip(address, ip, &path, errs);
         }
     }
-    if kind.is_empty() {
-        errs.required("spec.type", "");
-    } else if !kinds.contains(&kind) {
-        errs.not_supported("spec.type", kind, &kinds);
-    }
+    text::required_one_of(Some(kind), &kinds, "spec.type", errs);
     validate_load_balancer(spec, before, errs);
     validate_traffic_policies(spec, errs);
     if let Some(before) = before {
@@ -271,7 +254,7 @@ fn validate_ports(ports: &[ServicePort], allows_duplicates: bool, kind: &str, er
             "" if ports.len() > 1 => errs.required(path("name"), ""),
             "" => {}
             name => {
-                label_problems(name).into_iter().for_each(|why| errs.invalid(path("name"), name, why));
+                text::dns_label(name, &path("name"), errs);
                 if !names.insert(name) {
                     errs.duplicate(path("name"), name);
                 }
@@ -279,16 +262,12 @@ fn validate_ports(ports: &[ServicePort], allows_duplicates: bool, kind: &str, er
         }
         net::validate_port_number(port.port, &path("port"), errs);
         let protocol = port.protocol.as_deref().unwrap_or_default();
-        if protocol.is_empty() {
-            errs.required(path("protocol"), "");
-        } else {
-            net::validate_protocol(protocol, &path("protocol"), errs);
-        }
+        text::required_one_of(Some(protocol), net::PROTOCOLS, format_args!("spec.ports[{index}].protocol"), errs);
         if let Some(target) = &port.target_port {
             net::validate_port_or_name(target, &path("targetPort"), errs);
         }
         if let Some(protocol) = port.app_protocol.as_deref() {
-            label::key_problems(protocol).into_iter().for_each(|why| errs.invalid(path("appProtocol"), protocol, why));
+            text::qualified_name(protocol, &path("appProtocol"), errs);
         }
         let node_port = port.node_port.filter(|number| *number != 0);
         if let Some(number) = node_port {
@@ -352,7 +331,7 @@ fn validate_cluster_ips(spec: &ServiceSpec, errs: &mut FieldErrors) {
     match ips.first() {
         None if !single.is_empty() => errs.required(PATH, ""),
         Some(_) if single.is_empty() => {
-            return invalid_json(errs, PATH, &ips, "must be empty when `clusterIP` is not specified");
+            return text::invalid_value(&ips, "must be empty when `clusterIP` is not specified", PATH, errs);
         }
         Some(first) if *first != single => {
             errs.invalid(PATH, ips, "first value must match `clusterIP`");
@@ -360,17 +339,17 @@ fn validate_cluster_ips(spec: &ServiceSpec, errs: &mut FieldErrors) {
         _ => {}
     }
     if ips.len() > 1 && ips.iter().any(|ip| ip == "None") {
-        return invalid_json(errs, PATH, &ips, "'None' must be the first and only value");
+        return text::invalid_value(&ips, "'None' must be the first and only value", PATH, errs);
     }
     let read = |(index, ip): (usize, &String)| net::validate_ip(ip, &format!("{PATH}[{index}]"), errs);
     let parsed: Vec<IpAddr> = ips.iter().enumerate().filter(|(_, ip)| *ip != "None").filter_map(read).collect();
     if ips.len() > 2 {
-        return invalid_json(errs, PATH, &ips, "may only hold up to 2 values");
+        return text::invalid_value(&ips, "may only hold up to 2 values", PATH, errs);
     }
     if let [first, second] = parsed[..]
         && first.is_ipv4() == second.is_ipv4()
     {
-        return invalid_json(errs, PATH, &ips, "may specify no more than one IP for each IP family");
+        return text::invalid_value(&ips, "may specify no more than one IP for each IP family", PATH, errs);
     }
     let families = spec.ip_families.iter().flatten();
     for (index, (ip, family)) in parsed.iter().zip(families).enumerate() {
@@ -403,9 +382,7 @@ fn validate_ip_families(spec: &ServiceSpec, errs: &mut FieldErrors) {
         }
     }
     let known = ["PreferDualStack", "RequireDualStack", "SingleStack"];
-    if let Some(policy) = spec.ip_family_policy.as_deref().filter(|policy| !known.contains(policy)) {
-        errs.not_supported("spec.ipFamilyPolicy", policy, &known);
-    }
+    text::one_of(spec.ip_family_policy.as_deref(), &known, "spec.ipFamilyPolicy", errs);
 }
 
 fn validate_load_balancer(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &mut FieldErrors) {
@@ -429,7 +406,7 @@ fn validate_load_balancer(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs
         if !is_load_balancer {
             errs.forbidden("spec.loadBalancerClass", ONLY);
         }
-        label::key_problems(class).into_iter().for_each(|why| errs.invalid("spec.loadBalancerClass", class, why));
+        text::qualified_name(class, "spec.loadBalancerClass", errs);
     }
     if let Some(before) = before.filter(|before| is_load_balancer && has_type(before, "LoadBalancer"))
         && before.load_balancer_class != spec.load_balancer_class
@@ -469,11 +446,7 @@ fn validate_traffic_policies(spec: &ServiceSpec, errs: &mut FieldErrors) {
         _ => {}
     }
     let known = ["PreferClose", "PreferSameNode", "PreferSameZone"];
-    if let Some(distribution) =
-        spec.traffic_distribution.as_deref().filter(|distribution| !known.contains(distribution))
-    {
-        errs.not_supported("spec.trafficDistribution", distribution, &known);
-    }
+    text::one_of(spec.traffic_distribution.as_deref(), &known, "spec.trafficDistribution", errs);
 }
 
 /// Validates that cluster IPs and families are unchanged, except that a secondary one may be added or removed.

@@ -1,9 +1,8 @@
 //! The annotation that definitions in the groups of the Kubernetes project must have.
 
 use corten_api::field::FieldErrors;
+use corten_api::json::text;
 use serde_json::Value;
-
-use super::text;
 
 const ANNOTATION: &str = "api-approved.kubernetes.io";
 const REFERENCE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";

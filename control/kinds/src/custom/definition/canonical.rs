@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
-use super::text;
 use Presence::{Always, NonEmpty, NonNull};
 use Shape::{Bool, Float, Integer, Json, List, Schema, SchemaMap, SchemaOr, Struct, Text};
+use corten_api::json::text;
 
 /// A field's name, when it is written, and its type.
 type Field = (&'static str, Presence, Shape);

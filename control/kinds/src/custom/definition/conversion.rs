@@ -4,11 +4,12 @@ use std::collections::HashSet;
 
 use corten_api::api::admissionregistration::v1::WebhookClientConfig;
 use corten_api::field::FieldErrors;
+use corten_api::json::{items, text};
 use serde::Deserialize;
 use serde_json::Value;
 use x509_parser::pem::Pem;
 
-use super::{list, status, text};
+use super::status;
 use crate::admission::validate_client_config;
 use crate::meta::rfc_1035_problems;
 use crate::text::invalid_value;
@@ -17,7 +18,7 @@ const CLIENT: &str = "spec.conversion.webhookClientConfig";
 const VERSIONS: &str = "spec.conversion.conversionReviewVersions";
 
 pub(super) fn validate(conversion: &Value, old: Option<&Value>, errs: &mut FieldErrors) {
-    let (client, versions) = (client_config(conversion), list(&conversion["webhook"]["conversionReviewVersions"]));
+    let (client, versions) = (client_config(conversion), items(&conversion["webhook"]["conversionReviewVersions"]));
     match text(&conversion["strategy"]) {
         "Webhook" => {
             match client {

@@ -12,6 +12,7 @@ mod validate;
 mod versions;
 
 use corten_api::field::FieldErrors;
+use corten_api::json::{items, text};
 use corten_api::meta::ObjectMeta;
 use corten_api::names::{Names, Scope};
 use corten_api::status::Status;
@@ -23,7 +24,7 @@ pub use status::definition_status;
 
 use crate::meta::{self, NameRule};
 use crate::table::{CREATED_AT, NAME};
-use crate::{AnyKind, ColumnHead, Deletion, Operation, Row, Subresource, WriteContext};
+use crate::{AnyKind, ColumnHead, Operation, Row, Subresource, WriteContext};
 
 /// The finalizer that keeps a definition until its custom resources are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -98,7 +99,7 @@ impl AnyKind for Definitions {
             canonical::spec(&mut spec).map_err(malformed)?;
         }
         canonical::status(&mut status).map_err(malformed)?;
-        if !writes_status || list(&status["storedVersions"]).is_empty() {
+        if !writes_status || items(&status["storedVersions"]).is_empty() {
             add_stored_version(&spec, &mut status);
         }
 
@@ -120,21 +121,14 @@ impl AnyKind for Definitions {
             validate::stored_versions(&object, &mut errs);
             approval::validate(&object, old, &mut errs);
         }
-        if errs.is_empty() {
-            Ok(object)
-        } else {
-            Err(Status::invalid(&NAMES, text(&object["metadata"]["name"]), &errs))
-        }
-    }
-
-    fn deletion(&self, _object: &Value, _grace: Option<i64>) -> Deletion {
-        Deletion::Immediate
+        Status::check_fields(&NAMES, text(&object["metadata"]["name"]), &errs)?;
+        Ok(object)
     }
 
     fn mark_deleted(&self, object: &mut Value) {
         let finalizers = &mut object["metadata"]["finalizers"];
-        if !list(finalizers).iter().any(|name| name == CLEANUP_FINALIZER) {
-            *finalizers = list(finalizers).iter().cloned().chain([CLEANUP_FINALIZER.into()]).collect();
+        if !items(finalizers).iter().any(|name| name == CLEANUP_FINALIZER) {
+            *finalizers = items(finalizers).iter().cloned().chain([CLEANUP_FINALIZER.into()]).collect();
         }
         // As upstream, the deletion of a definition has no grace period and is not a new generation.
         if let Some(metadata) = object["metadata"].as_object_mut() {
@@ -147,28 +141,6 @@ impl AnyKind for Definitions {
         let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
         status::set_condition(&mut object["status"], "Terminating", (true, "InstanceDeletionPending", message), &now);
     }
-
-    fn blocks_deletion(&self, _object: &Value) -> bool {
-        false
-    }
-
-    fn fields(&self, _object: &Value) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn field_names(&self) -> &[&str] {
-        &[]
-    }
-
-    fn claims(&self, _object: &Value) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn scale(&self, _object: &Value) -> Option<Value> {
-        None
-    }
-
-    fn set_scale(&self, _object: &mut Value, _replicas: i64) {}
 }
 
 fn malformed(why: impl std::fmt::Display) -> Status {
@@ -178,19 +150,9 @@ fn malformed(why: impl std::fmt::Display) -> Status {
 
 fn add_stored_version(spec: &Value, status: &mut Value) {
     let stored = &mut status["storedVersions"];
-    if let Some(version) = list(&spec["versions"]).iter().find(|version| version["storage"] == true)
-        && !list(stored).contains(&version["name"])
+    if let Some(version) = items(&spec["versions"]).iter().find(|version| version["storage"] == true)
+        && !items(stored).contains(&version["name"])
     {
-        *stored = list(stored).iter().chain([&version["name"]]).cloned().collect();
+        *stored = items(stored).iter().chain([&version["name"]]).cloned().collect();
     }
-}
-
-/// Returns a string, or an empty one for any other value.
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// Returns the items of an array, or none for any other value.
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }

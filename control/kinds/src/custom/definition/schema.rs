@@ -4,10 +4,10 @@ use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashSet};
 
 use corten_api::field::FieldErrors;
+use corten_api::json::{items, text};
 use serde_json::Value;
 
 use super::structure::{self, each_junctor, require_type};
-use super::{list, text};
 use crate::custom::structural::{Format, Keywords, MAX_ERRORS, Path, Structural};
 use crate::text::invalid_value;
 
@@ -62,7 +62,7 @@ pub(super) fn validate<'a>(
 /// Whether a schema or one of its descendants has a format.
 pub(super) fn uses_format(schema: &Value, format: &str) -> bool {
     schema["format"] == format
-        || list(schema).iter().any(|item| uses_format(item, format))
+        || items(schema).iter().any(|item| uses_format(item, format))
         || schema.as_object().is_some_and(|map| map.values().any(|value| uses_format(value, format)))
 }
 
@@ -141,7 +141,7 @@ impl<'a> Walk<'a> {
                 "id" | "$ref" | "additionalItems" | "patternProperties" | "definitions" | "dependencies" => {
                     self.errs.forbidden(field, format!("{keyword} is not supported"));
                 }
-                "items" if !list(value).is_empty() => {
+                "items" if !items(value).is_empty() => {
                     self.errs.forbidden(field, "items must be a schema object and not an array");
                 }
                 "x-kubernetes-preserve-unknown-fields" if *value == false => {

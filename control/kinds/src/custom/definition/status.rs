@@ -2,12 +2,13 @@
 
 use std::collections::HashSet;
 
+use corten_api::json::{items, text};
 use corten_api::meta::Time;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use super::approval::{self, Approval};
-use super::{canonical, list, text};
+use super::canonical;
 
 /// Returns the status that a definition should have, given the other definitions of its group. It reads only their
 /// metadata, `spec.group`, `spec.names` and status. The result equals the current status if nothing changed.
@@ -46,7 +47,7 @@ pub fn definition_status(definition: &Value, others_in_group: &[Value], now: Tim
 }
 
 pub(super) fn is_established(definition: &Value) -> bool {
-    let conditions = list(&definition["status"]["conditions"]);
+    let conditions = items(&definition["status"]["conditions"]);
     conditions.iter().any(|condition| condition["type"] == "Established" && condition["status"] == "True")
 }
 
@@ -81,7 +82,7 @@ fn accept_names(requested: &Value, accepted: &mut Value, taken: &[&Value]) -> Op
 
 /// Returns the names in a string or an array.
 fn names(value: &Value) -> impl Iterator<Item = &str> {
-    value.as_str().into_iter().chain(list(value).iter().map(text))
+    value.as_str().into_iter().chain(items(value).iter().map(text))
 }
 
 /// Sets the status, reason and message of a condition. The transition time changes only with the status.
@@ -92,7 +93,7 @@ pub(super) fn set_condition(
     now: &Value,
 ) {
     let state = if is_true { "True" } else { "False" };
-    let mut conditions = list(&status["conditions"]).to_vec();
+    let mut conditions = items(&status["conditions"]).to_vec();
     let position = conditions.iter().position(|condition| condition["type"] == kind);
     let unchanged = position.map(|index| &conditions[index]).filter(|condition| condition["status"] == state);
     let time = unchanged.map_or(now, |condition| &condition["lastTransitionTime"]);

@@ -3,10 +3,10 @@
 //! Spec: <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#specifying-a-structural-schema>
 
 use corten_api::field::FieldErrors;
+use corten_api::json::{items, text};
 use corten_cel::go_regex;
 use serde_json::Value;
 
-use super::{list, text};
 use crate::custom::structural::{Keywords, MAX_ERRORS, Path};
 
 /// The keywords that may not appear below `allOf`, `anyOf`, `oneOf` and `not`, and what they must be instead.
@@ -82,7 +82,7 @@ fn node(schema: &Value, level: Level, path: &Path<'_>, errs: &mut FieldErrors) {
         nested(not, false, &path.field("not"), errs);
     }
     for (name, index, schema) in keywords.alternatives().filter(|(name, ..)| !skip_any_of || *name != "anyOf") {
-        let skip_inner = (name, index) == ("allOf", 0) && is_int_or_string(list(&schema["anyOf"]));
+        let skip_inner = (name, index) == ("allOf", 0) && is_int_or_string(items(&schema["anyOf"]));
         nested(schema, skip_inner, &path.field(name).index(index), errs);
     }
     if keywords.embedded {

@@ -1,10 +1,11 @@
 //! Validation of a definition's names, group, scope and stored versions.
 
 use corten_api::field::FieldErrors;
+use corten_api::json::{items, text};
 use corten_api::label;
 use serde_json::Value;
 
-use super::{conversion, list, status, text, versions};
+use super::{conversion, status, versions};
 use crate::Warnings;
 use crate::custom::structural::kind_problem;
 use crate::meta::rfc_1035_problems;
@@ -25,8 +26,8 @@ pub(super) fn spec(new: &Value, old: Option<&Value>, errs: &mut FieldErrors, war
     }
     required(scope, "spec.scope", errs);
     one_of(Some(scope).filter(|scope| !scope.is_empty()), &["Cluster", "Namespaced"], "spec.scope", errs);
-    let old_versions = old.map_or(&[][..], |old| list(&old["spec"]["versions"]));
-    versions::validate(list(&spec["versions"]), old_versions, errs, warnings);
+    let old_versions = old.map_or(&[][..], |old| items(&old["spec"]["versions"]));
+    versions::validate(items(&spec["versions"]), old_versions, errs, warnings);
     for field in ["plural", "singular", "kind", "listKind"] {
         required(text(&spec["names"][field]), &format!("spec.names.{field}"), errs);
     }
@@ -59,7 +60,7 @@ pub(super) fn names(names: &Value, path: &str, errs: &mut FieldErrors) {
         errs.invalid(format!("{path}.listKind"), text(&names["kind"]), "kind and listKind may not be the same");
     }
     for field in ["shortNames", "categories"] {
-        for (index, name) in list(&names[field]).iter().enumerate() {
+        for (index, name) in items(&names[field]).iter().enumerate() {
             dns_label(text(name), &format!("{path}.{field}[{index}]"), errs);
         }
     }
@@ -75,11 +76,11 @@ pub(super) fn dns_label(name: &str, path: &str, errs: &mut FieldErrors) {
 
 /// Validates that every version in which objects may be stored is still declared.
 pub(super) fn stored_versions(definition: &Value, errs: &mut FieldErrors) {
-    let (stored, versions) = (&definition["status"]["storedVersions"], list(&definition["spec"]["versions"]));
-    if list(stored).is_empty() {
+    let (stored, versions) = (&definition["status"]["storedVersions"], items(&definition["spec"]["versions"]));
+    if items(stored).is_empty() {
         invalid_value(stored, "must have at least one stored version", "status.storedVersions", errs);
     }
-    for (index, name) in list(stored).iter().map(text).enumerate() {
+    for (index, name) in items(stored).iter().map(text).enumerate() {
         if !versions.iter().any(|version| version["name"] == name) {
             let why = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions \

@@ -5,10 +5,11 @@
 use std::collections::HashSet;
 
 use corten_api::field::{FieldErrors, Problem};
+use corten_api::json::{items, text};
 use serde_json::Value;
 
+use super::schema;
 use super::validate::dns_label;
-use super::{list, schema, text};
 use crate::Warnings;
 use crate::custom::structural::{Path, Structural};
 use crate::text::{invalid_value, required};
@@ -55,7 +56,7 @@ pub(super) fn validate(versions: &[Value], old_versions: &[Value], errs: &mut Fi
         }
     }
     for (version, path) in distinct(versions, "additionalPrinterColumns", "additionalPrinterColumns") {
-        for (index, column) in list(&version["additionalPrinterColumns"]).iter().enumerate() {
+        for (index, column) in items(&version["additionalPrinterColumns"]).iter().enumerate() {
             printer_column(column, &format!("{path}[{index}]"), errs);
         }
     }

@@ -1,9 +1,9 @@
 //! Printer columns of a custom resource.
 
+use corten_api::json::{items, text};
 use corten_base::Timestamp;
 use serde_json::Value;
 
-use super::declaration::{items, text};
 use crate::ColumnHead;
 use crate::custom::json_path::JsonPath;
 use crate::table::{NAME, column, human_duration};

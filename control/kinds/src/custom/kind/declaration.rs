@@ -1,8 +1,8 @@
 //! The names, columns and selectable fields of one version, borrowed from its definition.
 
+use corten_api::json::{items, text};
 use corten_api::names::Names;
 use self_cell::self_cell;
-use serde_json::Value;
 
 use super::{DefinitionSummary, columns};
 use crate::ColumnHead;
@@ -65,12 +65,4 @@ impl Declaration {
     pub(super) fn get(&self) -> &Declared<'_> {
         self.0.borrow_dependent()
     }
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-pub(super) fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }

@@ -9,6 +9,7 @@ mod strategy;
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
+use corten_api::json::text;
 use corten_api::names::{Names, Scope, compare_versions};
 use corten_api::schema::{Schema, TypeRef};
 use corten_api::status::Status;
@@ -18,8 +19,8 @@ use serde_json::Value;
 use super::json_path::JsonPath;
 use super::structural::Structural;
 use crate::kind::{scale_object, selector_value};
-use crate::{AnyKind, ColumnHead, Deletion, Operation, Row, Subresource, WriteContext};
-use declaration::{Declaration, text};
+use crate::{AnyKind, ColumnHead, Operation, Row, Subresource, WriteContext};
+use declaration::Declaration;
 pub use source::{CustomDefinition, DefinitionSummary};
 
 /// One version of a custom resource.
@@ -192,16 +193,6 @@ impl AnyKind for CustomKind {
         self.prepare_and_validate(new, operation, cx)
     }
 
-    fn deletion(&self, _object: &Value, _grace: Option<i64>) -> Deletion {
-        Deletion::Immediate
-    }
-
-    fn mark_deleted(&self, _object: &mut Value) {}
-
-    fn blocks_deletion(&self, _object: &Value) -> bool {
-        false
-    }
-
     fn fields(&self, object: &Value) -> Vec<String> {
         let value = |path: &&str| selector_value(path.split('.').fold(object, |value, segment| &value[segment]));
         self.field_names().iter().map(value).collect()
@@ -213,10 +204,6 @@ impl AnyKind for CustomKind {
 
     fn unknown_field(&self, name: &str) -> String {
         format!("field label not supported: {name}")
-    }
-
-    fn claims(&self, _object: &Value) -> Vec<String> {
-        Vec::new()
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {

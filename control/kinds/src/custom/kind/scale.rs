@@ -1,9 +1,8 @@
 //! The `scale` subresource of a custom resource. `paths` is `subresources.scale` of its version.
 
 use corten_api::field::{FieldErrors, Problem};
+use corten_api::json::text;
 use serde_json::{Value, json};
-
-use super::declaration::text;
 
 fn segments(path: &Value) -> impl Iterator<Item = &str> {
     text(path).split('.').skip(1)

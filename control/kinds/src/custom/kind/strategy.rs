@@ -51,9 +51,7 @@ impl CustomKind {
             scale::validate(paths, &new, status_only, &mut errs);
         }
         self.structural().validate(&new, old, status_only, &mut errs, &mut warnings);
-        if !errs.is_empty() {
-            return Err(Status::invalid(self.names(), new["metadata"]["name"].as_str().unwrap_or_default(), &errs));
-        }
+        Status::check_fields(self.names(), new["metadata"]["name"].as_str().unwrap_or_default(), &errs)?;
         cx.warnings.extend(warnings);
         // A status that was removed above gets its default.
         if new.get("status").is_none() && self.structural().has_defaults() {
