@@ -8,10 +8,9 @@ use std::time::Duration;
 use corten_api::api::coordination::v1::Lease;
 use corten_base::Timestamp;
 use corten_client::{Api, Key, Next};
-use kube::ResourceExt;
-use kube::api::{DeleteParams, ListParams, Preconditions};
+use kube::api::{DeleteParams, ListParams};
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 
 const NAMESPACE: &str = "kube-system";
 const IDENTITY_SELECTOR: &str = "apiserver.kubernetes.io/identity=kube-apiserver";
@@ -38,9 +37,7 @@ async fn sync(cx: Context) -> Result<Next, Error> {
         api.list(&ListParams::default().labels(IDENTITY_SELECTOR)).await?.iter().filter(|lease| is_expired(lease, now))
     {
         // The precondition fails if the lease has been renewed in the meantime.
-        let preconditions = Some(Preconditions { uid: lease.uid(), resource_version: lease.resource_version() });
-        let params = DeleteParams { preconditions, ..DeleteParams::default() };
-        ignore_not_found(api.delete(&lease.name_any(), &params).await)?;
+        cx.delete_unchanged(lease, DeleteParams::default()).await?;
     }
     Ok(Next::RequeueAfter(GC_INTERVAL))
 }

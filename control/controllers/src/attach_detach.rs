@@ -11,9 +11,9 @@ use corten_api::Typed;
 use corten_api::api::core::v1::{AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::{CSIDriver, VolumeAttachment};
 use corten_api::attachment::{self, VOLUME_PREFIX};
-use corten_client::{Api, Informer, Key, Next, Queue, Writes, reference};
+use corten_client::{Api, Index, Informer, Key, Next, Queue};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, Patch, PostParams};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
 use crate::nodes::{is_out_of_service, is_ready};
 use crate::persistent_volumes::accessors::{claim_of, phase_of_claim, volume_of};
-use crate::pods::{PODS_BY_CLAIM, claim_names, is_terminal};
+use crate::pods::{PODS_BY_CLAIM, claim_names, is_terminal, node_of};
 
 /// Time an unready node gets to unmount an unneeded volume before it is force-detached. Same as upstream.
 const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(6 * 60);
@@ -34,7 +34,6 @@ pub(crate) async fn run(cx: Context) {
         drivers: cx.informers.get(),
         attachments: cx.informers.get(),
         nodes: cx.informers.get(),
-        index: Arc::default(),
         unneeded_since: Arc::default(),
         last_warnings: Arc::default(),
     };
@@ -49,12 +48,7 @@ pub(crate) async fn run(cx: Context) {
     );
     cx.run_workers(1, move |cx, key| {
         let caches = caches.clone();
-        async move {
-            let mut writes = Writes::default();
-            let result = caches.sync(&cx, &key, &mut writes).await;
-            writes.wait_for_caches().await;
-            result.map(|requeue_after| requeue_after.map_or(Next::Wait, Next::RequeueAfter))
-        }
+        async move { caches.sync(&cx, &key).await }
     })
     .await;
 }
@@ -180,37 +174,21 @@ fn plan(view: &View) -> Plan {
     plan
 }
 
-/// Index of attachment names. There may be many thousands, of which few are relevant to one node.
-#[derive(Debug, Default)]
-struct Index {
-    by_node: HashMap<String, BTreeSet<String>>,
-    by_volume: HashMap<String, BTreeSet<String>>,
-}
+static BY_NODE: Index<VolumeAttachment> =
+    Index { name: "node", values: |attachment| vec![attachment.spec.node_name.clone()] };
+static BY_VOLUME: Index<VolumeAttachment> = Index {
+    name: "volume",
+    values: |attachment| attachment.spec.source.persistent_volume_name.iter().cloned().collect(),
+};
 
-impl Index {
-    fn update(&mut self, old: Option<&VolumeAttachment>, new: Option<&VolumeAttachment>) {
-        for (attachment, present) in old.map(|old| (old, false)).into_iter().chain(new.map(|new| (new, true))) {
-            let (name, spec) = (attachment.name_any(), &attachment.spec);
-            let volume = spec.source.persistent_volume_name.as_deref().unwrap_or_default();
-            for (index, key) in [(&mut self.by_node, spec.node_name.as_str()), (&mut self.by_volume, volume)] {
-                let names = index.entry(key.to_owned()).or_default();
-                if present {
-                    names.insert(name.clone());
-                } else {
-                    names.remove(&name);
-                }
-                if names.is_empty() {
-                    index.remove(key);
-                }
-            }
-        }
-    }
-
-    /// Returns the attachments of a node, and those of `volumes` on any node.
-    fn lookup<'a>(&self, node: &str, volumes: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
-        let of_volumes = volumes.filter_map(|volume| self.by_volume.get(volume));
-        self.by_node.get(node).into_iter().chain(of_volumes).flatten().cloned().collect()
-    }
+/// Returns the attachments on a node, and those of these volumes on any node.
+fn related<'a>(
+    attachments: &Informer<VolumeAttachment>,
+    node: &str,
+    volumes: impl Iterator<Item = &'a String>,
+) -> BTreeSet<Key> {
+    let of_volumes = volumes.flat_map(|volume| attachments.indexed_keys(&BY_VOLUME, volume));
+    of_volumes.chain(attachments.indexed_keys(&BY_NODE, node)).collect()
 }
 
 #[derive(Clone)]
@@ -221,15 +199,10 @@ struct Caches {
     drivers: Informer<CSIDriver>,
     attachments: Informer<VolumeAttachment>,
     nodes: Informer<Node>,
-    index: Arc<Mutex<Index>>,
     /// When each attachment became unneeded, by name.
     unneeded_since: Arc<Mutex<HashMap<String, Instant>>>,
     /// Warnings last recorded, by node.
     last_warnings: Arc<Mutex<HashMap<String, Vec<AttachWarning>>>>,
-}
-
-fn node_of(pod: &Pod) -> Option<String> {
-    pod.spec.as_ref()?.node_name.clone().filter(|name| !name.is_empty())
 }
 
 fn csi_of(volume: &PersistentVolume) -> Option<(&str, &str)> {
@@ -262,9 +235,7 @@ impl Caches {
         });
         let (attachment_queue, volumes, unneeded) =
             (queue.clone(), self.volumes.clone(), Arc::clone(&self.unneeded_since));
-        let index = Arc::clone(&self.index);
         self.attachments.on_change(move |old, new| {
-            index.lock().update(old, new);
             let Some(attachment) = new.or(old) else { return };
             if new.is_none() {
                 unneeded.lock().remove(&attachment.name_any());
@@ -323,11 +294,10 @@ impl Caches {
                 desired.pods.push(format!("{namespace}/{}", pod.name_any()));
             }
         }
-        let names = self.index.lock().lookup(node, view.desired.keys());
-        view.attachments = names
+        view.attachments = related(&self.attachments, node, view.desired.keys())
             .iter()
-            .filter_map(|name| {
-                let attachment = self.attachments.get("", name)?;
+            .filter_map(|key| {
+                let attachment = self.attachments.by_key(key)?;
                 let volume = attachment.spec.source.persistent_volume_name.clone()?;
                 let persistent_volume = self.volumes.get("", &volume);
                 let handle = persistent_volume.as_deref().and_then(csi_of).map(|(_, handle)| handle.to_owned());
@@ -359,8 +329,9 @@ impl Caches {
     }
 
     /// Reconciles the attachments of a node and returns the requeue delay.
-    async fn sync(&self, cx: &Context, key: &Key, writes: &mut Writes) -> Result<Option<Duration>, Error> {
+    async fn sync(&self, cx: &Context, key: &Key) -> Result<Next, Error> {
         let plan = plan(&self.view(&key.name));
+        let next = plan.requeue_after.map_or(Next::Wait, Next::RequeueAfter);
         let api: Api<VolumeAttachment> = Api::all(cx.client.clone());
         for (name, driver, volume) in plan.attach {
             let attachment = json!({
@@ -369,14 +340,14 @@ impl Caches {
             });
             let attachment = VolumeAttachment::from_value(attachment)?;
             let created = ignore_already_exists(api.create(&PostParams::default(), &attachment).await)?;
-            created.iter().for_each(|created| writes.record(&self.attachments, created));
+            created.iter().for_each(|created| cx.record(created));
         }
         for name in plan.detach {
             let terminating = ignore_not_found(api.delete(&name, &DeleteParams::default()).await)?.flatten();
-            terminating.iter().for_each(|attachment| writes.record(&self.attachments, attachment));
+            terminating.iter().for_each(|attachment| cx.record(attachment));
         }
         self.record_warnings(cx, &key.name, plan.warnings);
-        let Some(node) = self.nodes.get("", &key.name) else { return Ok(plan.requeue_after) };
+        let Some(node) = self.nodes.get("", &key.name) else { return Ok(next) };
         let status = node.status.as_ref();
         let reported = status.and_then(|status| status.volumes_attached.clone()).unwrap_or_default();
         let (foreign, current): (Vec<AttachedVolume>, Vec<AttachedVolume>) =
@@ -389,11 +360,9 @@ impl Caches {
         if current != desired {
             let all: Vec<AttachedVolume> = foreign.into_iter().chain(desired).collect();
             let patch = Patch::Merge(json!({"status": {"volumesAttached": all}}));
-            let nodes: Api<Node> = Api::all(cx.client.clone());
-            let written = ignore_not_found(nodes.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
-            written.iter().for_each(|written| writes.record(&self.nodes, written));
+            cx.patch_status(&*node, patch).await?;
         }
-        Ok(plan.requeue_after)
+        Ok(next)
     }
 
     /// Records each warning once as an event on its pod.
@@ -403,7 +372,7 @@ impl Caches {
         for (pod, message) in warnings.iter().filter(|warning| !before.contains(warning)) {
             let Some((namespace, name)) = pod.split_once('/') else { continue };
             if let Some(pod) = self.pods.get(namespace, name) {
-                cx.recorder.warning(&cx.config.clock, reference(&*pod), "FailedAttachVolume", message);
+                cx.warning(&*pod, "FailedAttachVolume", message);
             }
         }
         if !warnings.is_empty() {
@@ -491,17 +460,15 @@ mod tests {
             let spec = json!({"attacher": "d", "nodeName": node, "source": {"persistentVolumeName": volume}});
             serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).expect("an attachment")
         };
-        let all = [attachment("a", "n1", "x"), attachment("b", "n2", "y"), attachment("c", "n3", "z")];
-        let mut index = Index::default();
-        all.iter().for_each(|entry| index.update(None, Some(entry)));
-        let found =
-            |index: &Index| index.lookup("n1", ["x".to_owned(), "y".to_owned()].iter()).into_iter().collect::<String>();
-        assert_eq!(found(&index), "ab");
-        index.update(Some(&all[0]), Some(&attachment("a", "n3", "z")));
-        assert_eq!(found(&index), "b");
-        index.update(Some(&all[1]), None);
-        assert_eq!(found(&index), "");
-        assert_eq!((index.by_node.len(), index.by_volume.len()), (1, 1), "empty index entries are removed");
+        let found = |all: Vec<VolumeAttachment>| -> String {
+            let keys = related(&Informer::fixed(all), "n1", ["x".to_owned(), "y".to_owned()].iter());
+            keys.into_iter().map(|key| key.name).collect()
+        };
+        let (b, c) = (attachment("b", "n2", "y"), attachment("c", "n3", "z"));
+        assert_eq!(found(vec![attachment("a", "n1", "x"), b.clone(), c.clone()]), "ab");
+        assert_eq!(found(vec![attachment("a", "n1", "z"), c.clone()]), "a");
+        assert_eq!(found(vec![attachment("a", "n3", "z"), b, c.clone()]), "b");
+        assert_eq!(found(vec![c]), "");
     }
 
     #[test]

@@ -8,20 +8,14 @@ use std::time::Duration;
 use corten_api::api::core::v1::Secret;
 use corten_api::bootstrap_token::{EXPIRATION_KEY, NAMESPACE, SECRET_TYPE as TYPE};
 use corten_base::Timestamp;
-use corten_client::{Api, Key, Next};
-use kube::ResourceExt;
-use kube::api::{DeleteParams, Preconditions};
+use corten_client::Next;
+use kube::api::DeleteParams;
 
-use crate::context::{Context, ignore_not_found};
+use crate::context::Context;
 
 pub(crate) async fn run(cx: Context) {
     let secrets = cx.informers.filtered::<Secret>(&format!("type={TYPE}"));
-    let queue = cx.queue.clone();
-    secrets.on_change(move |_, new| {
-        new.filter(|secret| expiration_time(secret).is_some())
-            .into_iter()
-            .for_each(|secret| queue.add(Key::from_object(secret)));
-    });
+    cx.enqueue_if(&secrets, |secret| expiration_time(secret).is_some());
     secrets.synced().await;
     cx.run_workers(1, move |cx, key| {
         let secrets = secrets.clone();
@@ -32,10 +26,7 @@ pub(crate) async fn run(cx: Context) {
             if !remaining.is_zero() {
                 return Ok(Next::RequeueAfter(remaining));
             }
-            let api: Api<Secret> = Api::namespaced(cx.client, &key.namespace);
-            let preconditions = Preconditions { uid: secret.uid(), resource_version: secret.resource_version() };
-            let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-            ignore_not_found(api.delete(&key.name, &params).await)?;
+            cx.delete_unchanged(&*secret, DeleteParams::default()).await?;
             Ok(Next::Wait)
         }
     })

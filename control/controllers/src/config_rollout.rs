@@ -9,19 +9,19 @@ use std::sync::Arc;
 use corten_api::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use corten_api::api::core::v1::{ConfigMap, Secret};
 use corten_api::meta::ObjectMeta;
-use corten_client::{Api, Key, Kind, Next, Writes, partial_events, reference};
+use corten_client::{Api, Key, Kind, Next, partial_events};
 use futures::StreamExt;
-use kube::api::{Patch, PatchParams};
-use kube::core::{ApiResource, NamespaceResourceScope};
+use kube::ResourceExt;
+use kube::api::Patch;
+use kube::core::ApiResource;
 use kube::runtime::watcher::{Config, Event};
-use kube::{Resource, ResourceExt};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 
 const OPT_IN: &str = "corten.dev/restart-on-config-change";
 pub(crate) const HASHES: &str = "corten.dev/config-hashes";
@@ -96,13 +96,9 @@ async fn watch(cx: &Context, users: &Users, resource: &ApiResource) {
     }
 }
 
-async fn sync<K>(cx: &Context, users: &Users, key: &Key, name: &str) -> Result<(), Error>
-where
-    K: Kind + Resource<Scope = NamespaceResourceScope>,
-{
+async fn sync<K: Kind>(cx: &Context, users: &Users, key: &Key, name: &str) -> Result<(), Error> {
     users.references.lock().remove(key);
-    let (informer, clock) = (cx.informers.get::<K>(), &cx.config.clock);
-    let Some(workload) = informer.get(&key.namespace, name) else { return Ok(()) };
+    let Some(workload) = cx.informers.get::<K>().get(&key.namespace, name) else { return Ok(()) };
     let recorded = workload.annotations().get(HASHES);
     let (hashes, changed) = match workload.annotations().get(OPT_IN).map(String::as_str) {
         Some("true") => {
@@ -116,7 +112,7 @@ where
         None | Some("false") => (None, Vec::new()),
         Some(other) => {
             let message = format!(r#"{OPT_IN} is "{other:.50}": use "true" or "false""#);
-            cx.recorder.warning(clock, reference(&*workload), "InvalidAnnotation", message);
+            cx.warning(&*workload, "InvalidAnnotation", message);
             return Ok(());
         }
     };
@@ -126,16 +122,13 @@ where
     let mut patch =
         json!({"metadata": {"resourceVersion": workload.resource_version(), "annotations": {HASHES: hashes}}});
     if !changed.is_empty() {
-        patch["spec"]["template"]["metadata"]["annotations"][CHANGED_AT] = json!(clock.now());
+        patch["spec"]["template"]["metadata"]["annotations"][CHANGED_AT] = json!(cx.config.clock.now());
     }
-    let (api, mut writes) = (Api::<K>::namespaced(cx.client.clone(), &key.namespace), Writes::default());
-    let written = ignore_not_found(api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await)?;
-    written.iter().for_each(|written| writes.record(&informer, written));
+    cx.patch(&*workload, Patch::Merge(patch)).await?;
     if !changed.is_empty() {
         let message = format!("Restarting the pods because {} changed", changed.join(", "));
-        cx.recorder.normal(clock, reference(&*workload), "ConfigChanged", message);
+        cx.normal(&*workload, "ConfigChanged", message);
     }
-    writes.wait_for_caches().await;
     Ok(())
 }
 

@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use corten_api::meta::ObjectMeta;
 use corten_api::selector::Labels;
-use corten_client::{Api, Informer, Kind, Writes};
-use kube::api::{Patch, PatchParams};
-use kube::core::NamespaceResourceScope;
+use corten_client::{Informer, Kind};
+use kube::api::Patch;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 use crate::owners;
 
 /// The objects that an owner keeps, adopts and releases.
@@ -70,41 +69,40 @@ pub(crate) fn candidates<K: Kind>(owner: &ObjectMeta, selector: &Labels, cache: 
     cache.claimable(owner.namespace.as_deref().unwrap_or_default(), owner.uid.as_slice(), selector)
 }
 
+/// Adopts and releases objects as the selector requires, and returns those that the owner then has.
+pub(crate) async fn claim<O: Kind, K: Kind>(
+    cx: &Context,
+    owner: &O,
+    selector: &Labels,
+    cache: &Informer<K>,
+) -> Result<Vec<Arc<K>>, Error> {
+    let claims = Claims::new(owner.meta(), selector, &candidates(owner.meta(), selector, cache));
+    adopt_and_release(cx, owner, &claims, &[]).await?;
+    Ok(claims.owned)
+}
+
 /// Checks with the API server that an owner exists and is not terminating. A stale cache may still show a deleted
 /// owner: whatever it adopts or creates is garbage-collected, and it would keep creating objects until the cache
 /// catches up.
-pub(crate) async fn is_owner_live<O>(cx: &Context, owner: &O) -> Result<bool, Error>
-where
-    O: Kind + Resource<Scope = NamespaceResourceScope>,
-{
-    let owners: Api<O> = Api::namespaced(cx.client.clone(), &owner.namespace().unwrap_or_default());
-    let live = owners.get_opt(&owner.name_any()).await?;
+pub(crate) async fn is_owner_live<O: Kind>(cx: &Context, owner: &O) -> Result<bool, Error> {
+    let live = cx.api(owner).get_opt(&owner.name_any()).await?;
     Ok(live.is_some_and(|live| live.uid() == owner.uid() && live.meta().deletion_timestamp.is_none()))
 }
 
 /// Adopts and releases objects. `finalizers` are added on adoption and removed on release.
-pub(crate) async fn adopt_and_release<O, K>(
+pub(crate) async fn adopt_and_release<O: Kind, K: Kind>(
     cx: &Context,
     owner: &O,
     claims: &Claims<K>,
     finalizers: &[&str],
-    cache: &Informer<K>,
-    writes: &mut Writes,
-) -> Result<(), Error>
-where
-    O: Kind + Resource<Scope = NamespaceResourceScope>,
-    K: Kind + Resource<Scope = NamespaceResourceScope>,
-{
-    let namespace = owner.namespace().unwrap_or_default();
+) -> Result<(), Error> {
     if !claims.adopt.is_empty() && !is_owner_live(cx, owner).await? {
         return Err(Error::from(format!("cannot adopt objects: owner {} has been deleted", owner.name_any())));
     }
     let adoptions = claims.adopt.iter().map(|object| (object, adoption_patch(owner, object.meta(), finalizers)));
     let releases = claims.release.iter().map(|object| (object, release_patch(owner.meta(), object.meta(), finalizers)));
-    let api: Api<K> = Api::namespaced(cx.client.clone(), &namespace);
     for (object, patch) in adoptions.chain(releases) {
-        let patched = api.patch(&object.name_any(), &PatchParams::default(), &Patch::Strategic(patch)).await;
-        ignore_not_found(patched)?.iter().for_each(|object| writes.record(cache, object));
+        cx.patch(&**object, Patch::Strategic(patch)).await?;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
 use corten_api::ip_family::IpFamily;
 use corten_api::meta::ObjectMeta;
-use corten_client::{Api, Informer, Key, Next, Writes};
+use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
 
@@ -120,7 +120,6 @@ async fn sync(
     let pods = selected_pods(&service, &pods);
     let Some((subsets, is_complete)) = plan(&service, &pods) else { return Ok(Next::Wait) };
     let subsets = (!subsets.is_empty()).then_some(subsets);
-    let mut writes = Writes::default();
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(MANAGED_BY.to_owned(), "endpoint-controller".to_owned());
     labels.remove(HEADLESS);
@@ -148,7 +147,7 @@ async fn sync(
             set_trigger_time(&mut new.metadata, trigger_time(&service, primary_family(&service), &pods, None));
             ignore_already_exists(api.create(&PostParams::default(), &new).await)?
                 .iter()
-                .for_each(|new| writes.record(&endpoints, new));
+                .for_each(|new| cx.record(new));
         }
         Some(old) if old.subsets != subsets || *old.labels() != labels || *old.annotations() != annotations => {
             let mut new = (*old).clone();
@@ -160,11 +159,11 @@ async fn sync(
                 trigger_time(&service, primary_family(&service), &pods, Some(&published_addresses(&old))),
             );
             let replaced = api.replace(&key.name, &PostParams::default(), &new).await;
-            ignore_not_found(replaced)?.iter().for_each(|new| writes.record(&endpoints, new));
+            ignore_not_found(replaced)?.iter().for_each(|new| cx.record(new));
         }
         Some(_) => {}
     }
-    writes.wait_for_caches().await;
+    cx.wait_for_caches().await;
     pace(pods).await;
     Ok(Next::Wait)
 }

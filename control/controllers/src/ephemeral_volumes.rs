@@ -5,7 +5,7 @@
 
 use corten_api::api::core::v1::{PersistentVolumeClaim, Pod};
 use corten_api::meta::ObjectMeta;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
 use kube::api::PostParams;
 
@@ -96,22 +96,20 @@ async fn sync(
     let is_taken = !foreign.is_empty();
     for name in foreign {
         let message = format!("PVC {}/{name} was not created for pod {key} (pod is not owner)", key.namespace);
-        cx.recorder.warning(&cx.config.clock, reference(&*pod), "FailedCreate", message);
+        cx.warning(&*pod, "FailedCreate", message);
     }
     let api: Api<PersistentVolumeClaim> = Api::namespaced(cx.client.clone(), &key.namespace);
-    let mut writes = Writes::default();
     let mut failure = None;
     for claim in create {
         match ignore_already_exists(api.create(&PostParams::default(), &claim).await) {
-            Ok(created) => created.iter().for_each(|created| writes.record(&claims, created)),
+            Ok(created) => created.iter().for_each(|created| cx.record(created)),
             Err(error) => {
                 let message = format!("create PVC {}: {error}", claim.name_any());
-                cx.recorder.warning(&cx.config.clock, reference(&*pod), "FailedCreate", message);
+                cx.warning(&*pod, "FailedCreate", message);
                 failure = Some(error);
             }
         }
     }
-    writes.wait_for_caches().await;
     match failure {
         Some(error) => Err(error.into()),
         // Deleting the conflicting PVC does not enqueue this pod.

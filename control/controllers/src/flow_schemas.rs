@@ -5,12 +5,12 @@
 use corten_api::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, PriorityLevelConfiguration};
 use corten_api::meta::Time;
 use corten_base::Timestamp;
-use corten_client::{Api, Informer, Key, Next, Writes};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use serde_json::json;
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 
 const DANGLING: &str = "Dangling";
 
@@ -61,18 +61,15 @@ async fn sync(
     schemas: Informer<FlowSchema>,
     levels: Informer<PriorityLevelConfiguration>,
 ) -> Result<Next, Error> {
-    let (mut writes, now) = (Writes::default(), cx.config.clock.now());
+    let now = cx.config.clock.now();
     for schema in schemas.list() {
         let level = schema.spec.as_ref().map(|spec| spec.priority_level_configuration.name.clone());
         let level_exists = levels.get("", &level.unwrap_or_default()).is_some();
         let Some(conditions) = plan(&schema, level_exists, now) else { continue };
         let metadata = json!({"uid": schema.uid(), "resourceVersion": schema.resource_version()});
         let patch = Patch::Merge(json!({"metadata": metadata, "status": {"conditions": conditions}}));
-        let api: Api<FlowSchema> = Api::all(cx.client.clone());
-        let patched = api.patch_status(&schema.name_any(), &PatchParams::default(), &patch).await;
-        ignore_not_found(patched)?.iter().for_each(|schema| writes.record(&schemas, schema));
+        cx.patch_status(&*schema, patch).await?;
     }
-    writes.wait_for_caches().await;
     Ok(Next::Wait)
 }
 

@@ -3,7 +3,7 @@
 //! Behaviour: pkg/controller/history of Kubernetes v1.36. Invariant: each template has one revision; rolling back to it
 //! gives that revision the highest number.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corten_api::Typed;
@@ -12,13 +12,12 @@ use corten_api::api::core::v1::PodTemplateSpec;
 use corten_api::k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use corten_api::meta::ObjectMeta;
 use corten_api::protobuf::Protobuf;
-use corten_client::{Api, Informer, Kind, Writes};
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::core::NamespaceResourceScope;
-use kube::{Resource, ResourceExt};
+use corten_client::{Api, Kind};
+use kube::ResourceExt;
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
+use crate::context::{Context, Error, ignore_already_exists};
 use crate::owners;
 
 /// Pod label that identifies its revision.
@@ -46,19 +45,9 @@ pub(crate) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
 fn revision_data(template: &PodTemplateSpec) -> Value {
     let mut template = template.to_value().unwrap_or_default();
     template["$patch"] = "replace".into();
-    sort_keys(json!({"spec": {"template": template}}))
-}
-
-fn sort_keys(value: Value) -> Value {
-    match value {
-        Value::Object(fields) => {
-            let fields: BTreeMap<String, Value> =
-                fields.into_iter().map(|(key, value)| (key, sort_keys(value))).collect();
-            Value::Object(fields.into_iter().collect())
-        }
-        Value::Array(items) => items.into_iter().map(sort_keys).collect(),
-        value => value,
-    }
+    let mut data = json!({"spec": {"template": template}});
+    data.sort_all_objects();
+    data
 }
 
 /// Returns the template stored in a revision.
@@ -139,13 +128,9 @@ pub(crate) struct History<'a, O> {
     pub(crate) owner: &'a O,
     /// Label that holds a revision's hash.
     pub(crate) label: &'a str,
-    pub(crate) cache: &'a Informer<ControllerRevision>,
 }
 
-impl<O> History<'_, O>
-where
-    O: Kind + Resource<Scope = NamespaceResourceScope>,
-{
+impl<O: Kind> History<'_, O> {
     fn api(&self) -> Api<ControllerRevision> {
         Api::namespaced(self.cx.client.clone(), &self.owner.namespace().unwrap_or_default())
     }
@@ -157,17 +142,16 @@ where
         revisions: &[Arc<ControllerRevision>],
         template: &PodTemplateSpec,
         collisions: &mut Option<i32>,
-        writes: &mut Writes,
     ) -> Result<Arc<ControllerRevision>, Error> {
         match match_revision(revisions, template) {
             RevisionMatch::Latest(revision) => Ok(revision),
             RevisionMatch::Rollback(revision, number) => {
                 let patch = Patch::Merge(json!({"metadata": {"uid": revision.uid()}, "revision": number}));
                 let revision = self.api().patch(&revision.name_any(), &PatchParams::default(), &patch).await?;
-                writes.record(self.cache, &revision);
+                self.cx.record(&revision);
                 Ok(Arc::new(revision))
             }
-            RevisionMatch::New(number) => self.create(template, number, collisions, writes).await,
+            RevisionMatch::New(number) => self.create(template, number, collisions).await,
         }
     }
 
@@ -176,12 +160,11 @@ where
         template: &PodTemplateSpec,
         number: i64,
         collisions: &mut Option<i32>,
-        writes: &mut Writes,
     ) -> Result<Arc<ControllerRevision>, Error> {
         loop {
             let revision = self.revision(template, number, collisions.unwrap_or(0));
             if let Some(created) = ignore_already_exists(self.api().create(&PostParams::default(), &revision).await)? {
-                writes.record(self.cache, &created);
+                self.cx.record(&created);
                 return Ok(Arc::new(created));
             }
             let existing = self.api().get_opt(&revision.name_any()).await?;
@@ -225,9 +208,7 @@ where
     /// Deletes revisions.
     pub(crate) async fn delete(&self, revisions: Vec<Arc<ControllerRevision>>) -> Result<(), Error> {
         for revision in revisions {
-            let precondition = Preconditions { uid: revision.uid(), resource_version: None };
-            let params = DeleteParams { preconditions: Some(precondition), ..DeleteParams::default() };
-            ignore_not_found(self.api().delete(&revision.name_any(), &params).await)?;
+            self.cx.delete(&*revision, DeleteParams::default()).await?;
         }
         Ok(())
     }

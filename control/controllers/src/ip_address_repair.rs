@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use corten_api::api::core::v1::Service;
 use corten_api::api::networking::v1::{IPAddress, IPAddressSpec, ParentReference};
 use corten_api::meta::ObjectMeta;
-use corten_client::{Api, Informer, Key, Next, reference};
+use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, PostParams};
 
-use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
+use crate::context::{Context, Error, ignore_already_exists};
 
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
@@ -93,15 +93,15 @@ async fn repair(
                     .is_some_and(|holder| parent(&other) != *key && cluster_ips(&holder).contains(&ip)) =>
             {
                 let message = format!("Cluster IP {ip} was assigned to multiple services; please recreate service");
-                cx.recorder.warning(&cx.config.clock, reference(&service), "ClusterIPAlreadyAllocated", message);
+                cx.warning(&service, "ClusterIPAlreadyAllocated", message);
                 continue;
             }
-            Some(wrong) => delete(&api, &wrong).await?,
+            Some(wrong) => drop(cx.delete(&wrong, DeleteParams::default()).await?),
             None => {}
         }
         if ignore_already_exists(api.create(&PostParams::default(), &address(&ip, key)).await)?.is_some() {
             let message = format!("Cluster IP [{}]: {ip} is not allocated; repairing", family(&ip));
-            cx.recorder.warning(&cx.config.clock, reference(&service), "ClusterIPNotAllocated", message);
+            cx.warning(&service, "ClusterIPNotAllocated", message);
         }
     }
     Ok(())
@@ -124,14 +124,7 @@ async fn delete_leaked(
     if live.is_some_and(|service| has(&service)) {
         return Ok(());
     }
-    delete(&Api::all(cx.client.clone()), &address).await
-}
-
-async fn delete(api: &Api<IPAddress>, address: &IPAddress) -> Result<(), Error> {
-    let preconditions = Some(Preconditions { uid: address.uid(), resource_version: None });
-    ignore_not_found(
-        api.delete(&address.name_any(), &DeleteParams { preconditions, ..DeleteParams::default() }).await,
-    )?;
+    cx.delete(&*address, DeleteParams::default()).await?;
     Ok(())
 }
 

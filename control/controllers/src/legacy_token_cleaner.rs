@@ -12,7 +12,7 @@ use corten_api::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::json;
 
 use crate::context::{Context, Error, ignore_not_found};
@@ -100,15 +100,12 @@ async fn sync(cx: Context, accounts: Informer<ServiceAccount>, secrets: Informer
         if pods.iter().any(|pod| mounts(pod, &name)) {
             continue;
         }
-        let api: Api<Secret> = Api::namespaced(cx.client.clone(), &namespace);
-        let (uid, resource_version) = (secret.uid(), secret.resource_version());
         if step == Step::Delete {
-            let preconditions = Some(Preconditions { uid, resource_version });
-            ignore_not_found(api.delete(&name, &DeleteParams { preconditions, ..DeleteParams::default() }).await)?;
+            cx.delete_unchanged(&*secret, DeleteParams::default()).await?;
         } else {
             let labels = json!({INVALID_SINCE: day(now)});
-            let patch = json!({"metadata": {"uid": uid, "resourceVersion": resource_version, "labels": labels}});
-            ignore_not_found(api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await)?;
+            let patch = json!({"metadata": {"uid": secret.uid(), "resourceVersion": secret.resource_version(), "labels": labels}});
+            ignore_not_found(cx.api(&*secret).patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await)?;
         }
     }
     requeue

@@ -22,6 +22,7 @@ mod endpoint_slice_mirroring;
 mod endpoint_slices;
 mod endpoints;
 mod ephemeral_volumes;
+mod event;
 mod failed_pod_backoff;
 mod flow_schemas;
 mod garbage_collector;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_api::selector::Labels;
-use corten_client::{Api, Informer, Key, Queue, Writes};
+use corten_client::{Api, Informer, Key, Queue};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
 
@@ -64,18 +64,17 @@ impl ManagedSlices {
     /// Executes a plan and waits for the cache to reflect it.
     pub(crate) async fn execute(&self, cx: &Context, namespace: &str, plan: &Plan) -> Result<(), Error> {
         let api: Api<EndpointSlice> = Api::namespaced(cx.client.clone(), namespace);
-        let mut writes = Writes::default();
         for slice in &plan.create {
-            writes.record(&self.all, &api.create(&PostParams::default(), slice).await?);
+            cx.record(&api.create(&PostParams::default(), slice).await?);
         }
         for slice in &plan.update {
             let replaced = api.replace(&slice.name_any(), &PostParams::default(), slice).await;
-            ignore_not_found(replaced)?.iter().for_each(|slice| writes.record(&self.all, slice));
+            ignore_not_found(replaced)?.iter().for_each(|slice| cx.record(slice));
         }
         for name in &plan.delete {
             ignore_not_found(api.delete(name, &DeleteParams::default()).await)?;
         }
-        writes.wait_for_caches().await;
+        cx.wait_for_caches().await;
         Ok(())
     }
 }

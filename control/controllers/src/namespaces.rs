@@ -11,10 +11,10 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Namespace, NamespaceCondition, Pod};
 use corten_api::meta::Time;
 use corten_base::Timestamp;
-use corten_client::{Api, Client, Informer, Key, Next, Writes};
+use corten_client::{Client, Informer, Key, Next};
 use futures::future::join_all;
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Error, ignore_not_found};
@@ -59,12 +59,7 @@ struct Collection {
 
 pub(crate) async fn run(cx: Context) {
     let (namespaces, pods) = (cx.informers.get::<Namespace>(), cx.informers.get::<Pod>());
-    let queue = cx.queue.clone();
-    namespaces.on_change(move |_, new| {
-        if let Some(namespace) = new.filter(|namespace| namespace.metadata.deletion_timestamp.is_some()) {
-            queue.add(Key::new("", namespace.name_any()));
-        }
-    });
+    cx.enqueue_if(&namespaces, |namespace| namespace.metadata.deletion_timestamp.is_some());
     // Pods take the longest to delete.
     let (queue, namespace_cache) = (cx.queue.clone(), namespaces.clone());
     pods.on_change(move |old, new| {
@@ -92,7 +87,7 @@ async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<
     let (collections, undiscovered) = discover(&cx.client, &key.name).await?;
     let result = DeletionResult { undiscovered, ..delete_content(&cx.client, &collections).await };
     if !result.is_empty() {
-        update_conditions(&cx, &namespaces, &namespace, &result).await?;
+        update_conditions(&cx, &namespace, &result).await?;
         if result.failures.is_empty() && result.undiscovered.is_empty() {
             return Ok(Next::RequeueAfter(REQUEUE_DELAY));
         }
@@ -103,7 +98,7 @@ async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<
     }
     // Another finalizer may keep the namespace, so clear the conditions that reported a problem.
     let conditions = namespace.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    if conditions.count() > 0 && update_conditions(&cx, &namespaces, &namespace, &result).await? {
+    if conditions.count() > 0 && update_conditions(&cx, &namespace, &result).await? {
         return Ok(Next::RequeueAfter(Duration::ZERO));
     }
     let remaining = namespace
@@ -264,20 +259,11 @@ fn conditions(namespace: &Namespace, result: &DeletionResult, now: Timestamp) ->
 }
 
 /// Reports what blocks the deletion in the namespace's conditions. Returns whether they changed.
-async fn update_conditions(
-    cx: &Context,
-    namespaces: &Informer<Namespace>,
-    namespace: &Namespace,
-    result: &DeletionResult,
-) -> Result<bool, Error> {
+async fn update_conditions(cx: &Context, namespace: &Namespace, result: &DeletionResult) -> Result<bool, Error> {
     let Some(conditions) = conditions(namespace, result, cx.config.clock.now()) else { return Ok(false) };
     let metadata = json!({"uid": namespace.uid(), "resourceVersion": namespace.resource_version()});
     let patch = Patch::Merge(json!({"metadata": metadata, "status": {"conditions": conditions}}));
-    let api: Api<Namespace> = Api::all(cx.client.clone());
-    let patched = api.patch_status(&namespace.name_any(), &PatchParams::default(), &patch).await;
-    let mut writes = Writes::default();
-    ignore_not_found(patched)?.iter().for_each(|namespace| writes.record(namespaces, namespace));
-    writes.wait_for_caches().await;
+    cx.patch_status(namespace, patch).await?;
     Ok(true)
 }
 

@@ -5,15 +5,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::api::core::v1::Node;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Informer, Key, Next};
 use ipnet::{IpAdd, IpNet};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::ClusterCidr;
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 
 /// The pod CIDRs of all nodes, sorted.
 type Taken = Arc<Mutex<Vec<IpNet>>>;
@@ -121,17 +121,14 @@ async fn sync(cx: Context, nodes: Informer<Node>, taken: Taken, key: Key) -> Res
     let (ranges, shortage) = plan(&cx.config.cluster_cidrs, before.clone(), &taken.lock());
     if let Some(message) = shortage {
         tracing::error!(node = key.name, "{message}");
-        cx.recorder.warning(&cx.config.clock, reference(&*node), "CIDRNotAvailable", message);
+        cx.warning(&*node, "CIDRNotAvailable", message);
     }
     if ranges == before {
         return Ok(Next::Wait);
     }
     let spec = json!({"podCIDR": ranges.first(), "podCIDRs": ranges});
     let patch = Patch::Merge(json!({"metadata": {"uid": node.uid()}, "spec": spec}));
-    let mut writes = Writes::default();
-    let patched = Api::<Node>::all(cx.client.clone()).patch(&key.name, &PatchParams::default(), &patch).await;
-    ignore_not_found(patched)?.iter().for_each(|node| writes.record(&nodes, node));
-    writes.wait_for_caches().await;
+    cx.patch(&*node, patch).await?;
     Ok(Next::Wait)
 }
 

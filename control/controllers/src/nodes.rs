@@ -1,12 +1,12 @@
 //! Node helpers.
 
 use corten_api::api::core::v1::Node;
+use corten_api::node_state::has_condition;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 pub(crate) fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    has_condition(node, "Ready")
 }
 
 /// Whether the node has the out-of-service taint and is not ready.

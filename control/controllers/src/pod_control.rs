@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{Pod, PodTemplateSpec};
 use corten_api::meta::ObjectMeta;
-use corten_client::{Api, Informer, Kind, Writes, reference};
+use corten_client::{Api, Kind};
 use futures::future::join_all;
-use kube::api::{DeleteParams, PostParams, Preconditions};
-use kube::core::NamespaceResourceScope;
+use kube::api::{DeleteParams, PostParams};
 use kube::{Resource, ResourceExt};
 use tokio::task::JoinSet;
 
-use crate::context::{Context, Error, ignore_not_found, is_namespace_terminating};
+use crate::context::{Context, Error, is_namespace_terminating};
 use crate::{controller_ref, owners};
 
 /// Builds a pod from a template, controlled by `owner`. The API server generates its name from the owner's.
@@ -48,21 +47,11 @@ pub(crate) async fn create_batch(api: &Api<Pod>, pods: impl Iterator<Item = Pod>
 
 /// Creates pods with slow start: batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a
 /// hundred times. Stops without an error if the owner or the namespace is terminating.
-pub(crate) async fn create<O>(
-    cx: &Context,
-    owner: &O,
-    pods: Vec<Pod>,
-    cache: &Informer<Pod>,
-    writes: &mut Writes,
-) -> Result<(), Error>
-where
-    O: Kind + Resource<Scope = NamespaceResourceScope>,
-{
+pub(crate) async fn create<O: Kind>(cx: &Context, owner: &O, pods: Vec<Pod>) -> Result<(), Error> {
     if pods.is_empty() || !controller_ref::is_owner_live(cx, owner).await? {
         return Ok(());
     }
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &owner.namespace().unwrap_or_default());
-    let clock = &cx.config.clock;
     let (mut remaining, mut size) = (&*pods, 1);
     while !remaining.is_empty() {
         let (batch, rest) = remaining.split_at(size.min(remaining.len()));
@@ -70,9 +59,9 @@ where
         for result in create_batch(&api, batch.iter().cloned()).await {
             match result {
                 Ok(pod) => {
-                    writes.record(cache, &pod);
+                    cx.record(&pod);
                     let message = format!("Created pod: {}", pod.name_any());
-                    cx.recorder.normal(clock, reference(owner), "SuccessfulCreate", message);
+                    cx.normal(owner, "SuccessfulCreate", message);
                 }
                 Err(error) if is_namespace_terminating(&error) => return Ok(()),
                 Err(error) => failure = Some(Error::from(error)),
@@ -80,7 +69,7 @@ where
         }
         if let Some(error) = failure {
             let message = format!("Error creating: {error}");
-            cx.recorder.warning(clock, reference(owner), "FailedCreate", message);
+            cx.warning(owner, "FailedCreate", message);
             return Err(error);
         }
         (remaining, size) = (rest, size * 2);
@@ -89,35 +78,20 @@ where
 }
 
 /// Deletes pods concurrently, ignoring `NotFound`.
-pub(crate) async fn delete<O>(
-    cx: &Context,
-    owner: &O,
-    pods: &[Arc<Pod>],
-    cache: &Informer<Pod>,
-    writes: &mut Writes,
-) -> Result<(), Error>
-where
-    O: Kind + Resource<Scope = NamespaceResourceScope>,
-{
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &owner.namespace().unwrap_or_default());
-    let deletions = pods.iter().map(|pod| {
-        let api = api.clone();
-        let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
-        let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        async move { (pod, api.delete(&pod.name_any(), &params).await) }
-    });
-    let (clock, mut failure) = (&cx.config.clock, None);
-    for (pod, result) in join_all(deletions).await {
-        match ignore_not_found(result) {
+pub(crate) async fn delete<O: Kind>(cx: &Context, owner: &O, pods: &[Arc<Pod>]) -> Result<(), Error> {
+    let results = join_all(pods.iter().map(|pod| cx.delete(&**pod, DeleteParams::default()))).await;
+    let mut failure = None;
+    for (pod, result) in pods.iter().zip(results) {
+        match result {
             Ok(None) => {}
             Ok(Some(terminating)) => {
-                terminating.iter().for_each(|pod| writes.record(cache, pod));
+                terminating.iter().for_each(|pod| cx.record(pod));
                 let message = format!("Deleted pod: {}", pod.name_any());
-                cx.recorder.normal(clock, reference(owner), "SuccessfulDelete", message);
+                cx.normal(owner, "SuccessfulDelete", message);
             }
             Err(error) => {
                 let error = Error::from(error);
-                cx.recorder.warning(clock, reference(owner), "FailedDelete", format!("Error deleting: {error}"));
+                cx.warning(owner, "FailedDelete", format!("Error deleting: {error}"));
                 failure = Some(error);
             }
         }

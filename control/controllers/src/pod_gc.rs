@@ -12,14 +12,14 @@ use corten_api::api::core::v1::{Node, Pod};
 use corten_base::Timestamp;
 use corten_client::{Api, Informer, Key, Next, Queue};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::context::{Context, Error, ignore_not_found};
 use crate::nodes::is_out_of_service;
-use crate::pods::is_terminal;
+use crate::pods::{is_terminal, node_of};
 
 /// How long a node may be missing before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
@@ -89,10 +89,6 @@ async fn sync_unscheduled(cx: Context, pods: Informer<Pod>, key: Key) -> Result<
     Ok(Next::Wait)
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
-}
-
 async fn sync(
     cx: Context,
     nodes: Informer<Node>,
@@ -150,17 +146,13 @@ async fn mark_failed(cx: &Context, pod: &Pod, condition: Option<Value>) -> Resul
     let conditions: Vec<Value> = condition.into_iter().collect();
     let status = json!({"phase": "Failed", "conditions": conditions});
     let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid()}, "status": status}));
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &pod.namespace().unwrap_or_default());
-    ignore_not_found(api.patch_status(&pod.name_any(), &PatchParams::default(), &patch).await)?;
+    ignore_not_found(cx.api(pod).patch_status(&pod.name_any(), &PatchParams::default(), &patch).await)?;
     Ok(())
 }
 
 /// Force-deletes a pod, without waiting for its node.
 pub(crate) async fn force_delete(cx: &Context, pod: &Pod) -> Result<(), Error> {
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &pod.namespace().unwrap_or_default());
-    let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
-    let params = DeleteParams::default().grace_period(0).preconditions(preconditions);
-    ignore_not_found(api.delete(&pod.name_any(), &params).await)?;
+    cx.delete(pod, DeleteParams::default().grace_period(0)).await?;
     Ok(())
 }
 

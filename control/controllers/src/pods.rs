@@ -100,3 +100,8 @@ pub(crate) static PODS_BY_CLAIM: Index<Pod> = Index {
         claim_names(pod).iter().map(|name| format!("{namespace}/{name}")).collect()
     },
 };
+
+/// Returns the node that the pod is bound to.
+pub(crate) fn node_of(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
+}

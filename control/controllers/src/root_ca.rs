@@ -21,9 +21,7 @@ const DESCRIPTION: (&str, &str) = (
 pub(crate) async fn run(cx: Context) {
     let namespaces = cx.informers.get::<Namespace>();
     let maps = cx.informers.filtered::<ConfigMap>(&format!("metadata.name={CONFIG_MAP_NAME}"));
-    let queue = cx.queue.clone();
-    namespaces
-        .on_change(move |_, new| new.into_iter().for_each(|namespace| queue.add(Key::new("", namespace.name_any()))));
+    cx.enqueue_if(&namespaces, |_| true);
     let queue = cx.queue.clone();
     maps.on_change(move |old, _| {
         old.into_iter().for_each(|map| queue.add(Key::new("", map.namespace().unwrap_or_default())));

@@ -3,9 +3,9 @@
 use corten_api::api::core::v1::{Secret, ServiceAccount};
 use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Preconditions};
+use kube::api::DeleteParams;
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 
 const TYPE: &str = "kubernetes.io/service-account-token";
 const ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
@@ -23,8 +23,7 @@ pub(crate) async fn run(cx: Context) {
                 .for_each(|secret| queue.add(Key::from_object(&**secret)));
         }
     });
-    let queue = cx.queue.clone();
-    secrets.on_change(move |_, new| new.into_iter().for_each(|secret| queue.add(Key::from_object(secret))));
+    cx.enqueue_if(&secrets, |_| true);
     tokio::join!(accounts.synced(), secrets.synced());
     cx.run_workers(1, move |cx, key| sync(cx, accounts.clone(), secrets.clone(), key)).await;
 }
@@ -53,9 +52,6 @@ async fn sync(
     if api.get_opt(name).await?.is_some_and(|account| belongs_to(&secret, &account)) {
         return Ok(Next::Wait);
     }
-    let api: Api<Secret> = Api::namespaced(cx.client.clone(), &key.namespace);
-    let preconditions = Some(Preconditions { uid: secret.uid(), resource_version: None });
-    let params = DeleteParams { preconditions, ..DeleteParams::default() };
-    ignore_not_found(api.delete(&key.name, &params).await)?;
+    cx.delete(&*secret, DeleteParams::default()).await?;
     Ok(Next::Wait)
 }

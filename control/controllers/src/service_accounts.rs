@@ -13,9 +13,7 @@ const ACCOUNT: &str = "default";
 pub(crate) async fn run(cx: Context) {
     let namespaces = cx.informers.get::<Namespace>();
     let accounts = cx.informers.filtered::<ServiceAccount>(&format!("metadata.name={ACCOUNT}"));
-    let queue = cx.queue.clone();
-    namespaces
-        .on_change(move |_, new| new.into_iter().for_each(|namespace| queue.add(Key::new("", namespace.name_any()))));
+    cx.enqueue_if(&namespaces, |_| true);
     let queue = cx.queue.clone();
     accounts.on_change(move |old, new| {
         if let (Some(deleted), None) = (old, new) {

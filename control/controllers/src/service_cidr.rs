@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use corten_api::api::networking::v1::{IPAddress, ServiceCIDR};
 use corten_base::Timestamp;
-use corten_client::{Api, Informer, Key, Next, Writes};
+use corten_client::{Informer, Key, Next};
+use ipnet::IpNet;
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 use crate::ip_address_repair::is_managed;
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
@@ -79,29 +80,15 @@ fn is_needed(cidr: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPAd
     let cidr_ranges = ranges(cidr);
     let others: Vec<_> =
         all.iter().filter(|other| other.name_any() != cidr.name_any()).flat_map(|o| ranges(o)).collect();
-    let covered = |ranges: &[(IpAddr, u8)], address: IpAddr| ranges.iter().any(|range| contains(*range, address));
+    let covered = |ranges: &[IpNet], address: IpAddr| ranges.iter().any(|range| range.contains(&address));
     let managed = addresses.iter().filter(|address| is_managed(address));
     managed
         .filter_map(|address| address.name_any().parse().ok())
         .any(|ip| covered(&cidr_ranges, ip) && !covered(&others, ip))
 }
 
-fn ranges(cidr: &ServiceCIDR) -> Vec<(IpAddr, u8)> {
-    let texts = cidr.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
-    let parse = |text: &String| {
-        let (address, length) = text.split_once('/')?;
-        Some((address.parse().ok()?, length.parse().ok()?))
-    };
-    texts.filter_map(parse).collect()
-}
-
-fn contains((network, length): (IpAddr, u8), address: IpAddr) -> bool {
-    let differ = |bits: u32, left: u128, right: u128| (left ^ right).checked_shr(bits - u32::from(length)).unwrap_or(0);
-    match (network, address) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => differ(32, u32::from(a).into(), u32::from(b).into()) == 0,
-        (IpAddr::V6(a), IpAddr::V6(b)) => differ(128, a.into(), b.into()) == 0,
-        _ => false,
-    }
+fn ranges(cidr: &ServiceCIDR) -> Vec<IpNet> {
+    cidr.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten()).filter_map(|text| text.parse().ok()).collect()
 }
 
 fn condition(ready: bool, now: Timestamp) -> Value {
@@ -121,24 +108,18 @@ async fn sync(cx: Context, cidrs: Informer<ServiceCIDR>, addresses: Informer<IPA
     // Addresses matter only to a terminating ServiceCIDR.
     let any_terminating = all.iter().any(|cidr| cidr.metadata.deletion_timestamp.is_some());
     let addresses = if any_terminating { addresses.list() } else { Vec::new() };
-    let api: Api<ServiceCIDR> = Api::all(cx.client.clone());
-    let mut writes = Writes::default();
     let mut next = Next::Wait;
     for cidr in &all {
         let preconditions = json!({"uid": cidr.uid(), "resourceVersion": cidr.resource_version()});
-        let (name, params) = (cidr.name_any(), PatchParams::default());
-        let written = match plan(cidr, &all, &addresses, now) {
-            Step::Nothing => continue,
-            Step::RemoveFinalizer(remaining) if !remaining.is_zero() => {
-                next = Next::RequeueAfter(remaining);
-                continue;
-            }
+        match plan(cidr, &all, &addresses, now) {
+            Step::Nothing => {}
+            Step::RemoveFinalizer(remaining) if !remaining.is_zero() => next = Next::RequeueAfter(remaining),
             Step::SetReady(ready) => {
                 let others = cidr.status.iter().flat_map(|status| status.conditions.iter().flatten());
                 let others = others.filter(|existing| existing.type_ != "Ready").map(|existing| json!(existing));
                 let conditions: Vec<Value> = others.chain([condition(ready, now)]).collect();
                 let patch = json!({"metadata": preconditions, "status": {"conditions": conditions}});
-                api.patch_status(&name, &params, &Patch::Merge(patch)).await
+                cx.patch_status(&**cidr, Patch::Merge(patch)).await?;
             }
             step @ (Step::AddFinalizer | Step::RemoveFinalizer(_)) => {
                 let is_removal = matches!(step, Step::RemoveFinalizer(_));
@@ -147,19 +128,15 @@ async fn sync(cx: Context, cidrs: Informer<ServiceCIDR>, addresses: Informer<IPA
                 finalizers.extend((step == Step::AddFinalizer).then_some(FINALIZER));
                 let mut patch = json!({"metadata": preconditions});
                 patch["metadata"]["finalizers"] = json!(finalizers);
-                let written = api.patch(&name, &params, &Patch::Merge(patch)).await;
+                cx.patch(&**cidr, Patch::Merge(patch)).await?;
                 if is_removal {
                     // Without this one, another may now be needed.
-                    ignore_not_found(written)?.iter().for_each(|cidr| writes.record(&cidrs, cidr));
                     next = Next::RequeueAfter(REQUEUE_DELAY);
                     break;
                 }
-                written
             }
-        };
-        ignore_not_found(written)?.iter().for_each(|cidr| writes.record(&cidrs, cidr));
+        }
     }
-    writes.wait_for_caches().await;
     Ok(next)
 }
 

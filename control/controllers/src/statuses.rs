@@ -1,55 +1,38 @@
 //! Status updates with optimistic concurrency.
 
 use corten_api::k8s_openapi::serde::Serialize;
-use corten_client::{Api, Informer, Kind, Writes};
-use kube::api::{Patch, PatchParams};
-use kube::core::NamespaceResourceScope;
-use kube::{Resource, ResourceExt};
+use corten_client::Kind;
+use kube::ResourceExt;
+use kube::api::Patch;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 
 /// Patches an object's status from `before` to `after`, if they differ. Others may write conditions too and lists are
 /// replaced whole, so the patch fails if the object has changed.
-pub(crate) async fn update_if_changed<K, S>(
+pub(crate) async fn update_if_changed<K: Kind, S: Serialize + PartialEq + Sync>(
     cx: &Context,
     object: &K,
     before: &S,
     after: &S,
-    cache: &Informer<K>,
-    writes: &mut Writes,
-) -> Result<(), Error>
-where
-    K: Kind + Resource<Scope = NamespaceResourceScope>,
-    S: Serialize + PartialEq + Sync,
-{
+) -> Result<(), Error> {
     if before == after {
         return Ok(());
     }
-    update(cx, object, before, after, cache, writes).await?;
+    update(cx, object, before, after).await?;
     Ok(())
 }
 
 /// Like [`update_if_changed`], but always writes. Returns the updated object; `None` if it no longer exists.
-pub(crate) async fn update<K, S>(
+pub(crate) async fn update<K: Kind, S: Serialize + Sync>(
     cx: &Context,
     object: &K,
     before: &S,
     after: &S,
-    cache: &Informer<K>,
-    writes: &mut Writes,
-) -> Result<Option<K>, Error>
-where
-    K: Kind + Resource<Scope = NamespaceResourceScope>,
-    S: Serialize + Sync,
-{
-    let api: Api<K> = Api::namespaced(cx.client.clone(), &object.namespace().unwrap_or_default());
+) -> Result<Option<K>, Error> {
     let metadata = json!({"uid": object.uid(), "resourceVersion": object.resource_version()});
     let status = merge_patch_between(&serde_json::to_value(before)?, serde_json::to_value(after)?);
-    let patch = Patch::Merge(json!({"metadata": metadata, "status": status}));
-    let patched = ignore_not_found(api.patch_status(&object.name_any(), &PatchParams::default(), &patch).await)?;
-    patched.iter().for_each(|object| writes.record(cache, object));
-    Ok(patched)
+    Ok(cx.patch_status(object, Patch::Merge(json!({"metadata": metadata, "status": status}))).await?)
 }
 
 /// Returns a merge patch from `before` to `after`; removed fields become null at any depth.

@@ -74,12 +74,7 @@ async fn release_claims(
 /// Protects a PV while it is bound.
 pub(crate) async fn run_pv_protection(cx: Context) {
     let volumes = cx.informers.get::<PersistentVolume>();
-    let queue = cx.queue.clone();
-    volumes.on_change(move |_, new| {
-        if let Some(volume) = new.filter(|volume| is_deletion_candidate(&volume.metadata, PV_FINALIZER)) {
-            queue.add(Key::from_object(volume));
-        }
-    });
+    cx.enqueue_if(&volumes, |volume| is_deletion_candidate(&volume.metadata, PV_FINALIZER));
     volumes.synced().await;
     cx.run_workers(1, move |cx, key| {
         let volumes = volumes.clone();
@@ -98,12 +93,7 @@ pub(crate) async fn run_pv_protection(cx: Context) {
 pub(crate) async fn run_vac_protection(cx: Context) {
     let classes = cx.informers.get::<VolumeAttributesClass>();
     let (volumes, claims) = (cx.informers.get::<PersistentVolume>(), cx.informers.get::<PersistentVolumeClaim>());
-    let queue = cx.queue.clone();
-    classes.on_change(move |_, new| {
-        if let Some(class) = new.filter(|class| is_deletion_candidate(&class.metadata, VAC_FINALIZER)) {
-            queue.add(Key::from_object(class));
-        }
-    });
+    cx.enqueue_if(&classes, |class| is_deletion_candidate(&class.metadata, VAC_FINALIZER));
     let queue = cx.queue.clone();
     volumes.on_change(move |old, _| {
         old.and_then(class_of_volume).into_iter().for_each(|class| queue.add(Key::new("", class)));

@@ -10,15 +10,15 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Node, Pod, Taint, Toleration};
 use corten_api::placement::tolerates_taint;
 use corten_base::Timestamp;
-use corten_client::{Api, Informer, Key, Next, reference};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::context::{Context, Error, ignore_not_found};
-use crate::pods::is_terminal;
+use crate::pods::{is_terminal, node_of};
 
 const REASON: &str = "TaintManagerEviction";
 
@@ -52,10 +52,6 @@ pub(crate) async fn run(cx: Context) {
     });
     tokio::join!(nodes.synced(), pods.synced());
     cx.run_workers(4, move |cx, key| sync(cx, nodes.clone(), pods.clone(), Arc::clone(&pending), key)).await;
-}
-
-fn node_of(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
 /// Returns the pod fields that affect eviction.
@@ -105,10 +101,9 @@ async fn sync(
     };
     let taints =
         node_of(&pod).and_then(|name| nodes.get("", name)).map(|node| no_execute_taints(&node)).unwrap_or_default();
-    let clock = &cx.config.clock;
     let Tolerated::For(time) = toleration_time(&pod, &taints) else {
         if pending.lock().remove(&key).is_some() {
-            cx.recorder.normal(clock, reference(&*pod), REASON, format!("Cancelling deletion of Pod {key}"));
+            cx.normal(&*pod, REASON, format!("Cancelling deletion of Pod {key}"));
         }
         return Ok(Next::Wait);
     };
@@ -125,7 +120,7 @@ async fn sync(
     if !remaining.is_zero() {
         return Ok(Next::RequeueAfter(remaining));
     }
-    cx.recorder.normal(clock, reference(&*pod), REASON, format!("Marking for deletion Pod {key}"));
+    cx.normal(&*pod, REASON, format!("Marking for deletion Pod {key}"));
     evict(&cx, &pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint").await?;
     pending.lock().remove(&key);
     Ok(Next::Wait)
@@ -133,17 +128,14 @@ async fn sync(
 
 /// Deletes a pod, after recording why in its condition `DisruptionTarget`.
 pub(crate) async fn evict(cx: &Context, pod: &Pod, reason: &str, message: &str) -> Result<(), Error> {
-    let key = Key::from_object(pod);
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &key.namespace);
     let now = cx.config.clock.now();
     let condition = json!({
         "type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
         "lastTransitionTime": Timestamp::from_second(now.as_second()).unwrap_or(now),
     });
     let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [condition]}}));
-    ignore_not_found(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
-    let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
-    ignore_not_found(api.delete(&key.name, &DeleteParams::default().preconditions(preconditions)).await)?;
+    ignore_not_found(cx.api(pod).patch_status(&pod.name_any(), &PatchParams::default(), &patch).await)?;
+    cx.delete(pod, DeleteParams::default()).await?;
     Ok(())
 }
 

@@ -6,19 +6,15 @@ use std::time::Duration;
 
 use corten_api::api::batch::v1::Job;
 use corten_base::Timestamp;
-use corten_client::{Api, Informer, Key, Next};
-use kube::ResourceExt;
-use kube::api::{DeleteParams, Preconditions};
+use corten_client::{Informer, Key, Next};
+use kube::api::DeleteParams;
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 use crate::job::finished_condition;
 
 pub(crate) async fn run(cx: Context) {
     let jobs = cx.informers.get::<Job>();
-    let queue = cx.queue.clone();
-    jobs.on_change(move |_, new| {
-        new.filter(|job| expiry(job).is_some()).into_iter().for_each(|job| queue.add(Key::from_object(job)));
-    });
+    cx.enqueue_if(&jobs, |job| expiry(job).is_some());
     jobs.synced().await;
     cx.run_workers(2, move |cx, key| sync(cx, jobs.clone(), key)).await;
 }
@@ -41,9 +37,7 @@ async fn sync(cx: Context, jobs: Informer<Job>, key: Key) -> Result<Next, Error>
         return Ok(Next::RequeueAfter(remaining));
     }
     // Delete only the cached version. If the TTL has changed, the watch enqueues the Job again.
-    let preconditions = Preconditions { uid: job.uid(), resource_version: job.resource_version() };
-    let api: Api<Job> = Api::namespaced(cx.client.clone(), &key.namespace);
-    match ignore_not_found(api.delete(&key.name, &DeleteParams::foreground().preconditions(preconditions)).await) {
+    match cx.delete_unchanged(&*job, DeleteParams::foreground()).await {
         Err(kube::Error::Api(status)) if status.code == 409 => {}
         result => drop(result?),
     }

@@ -6,7 +6,7 @@
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::local_volume::{self, Report, SIZE_ANNOTATION};
 use corten_api::well_known::LOCAL_PATH;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
@@ -18,10 +18,7 @@ use crate::persistent_volumes::accessors::{
 
 pub(crate) async fn run(cx: Context) {
     let (claims, volumes) = (cx.informers.get::<PersistentVolumeClaim>(), cx.informers.get::<PersistentVolume>());
-    let queue = cx.queue.clone();
-    claims.on_change(move |_, new| {
-        new.filter(|claim| needs_expansion(claim)).into_iter().for_each(|claim| queue.add(Key::from_object(claim)));
-    });
+    cx.enqueue_if(&claims, needs_expansion);
     let (queue, claim_cache) = (cx.queue.clone(), claims.clone());
     volumes.on_change(move |_, new| {
         let Some(claim_ref) = new.and_then(claim_of) else { return };
@@ -84,23 +81,21 @@ async fn sync(
     let Some(claim) = claims.by_key(&key) else { return Ok(Next::Wait) };
     let Some(volume) = volumes.get("", volume_of(&claim)) else { return Ok(Next::Wait) };
     let plan = plan(&claim, &volume);
-    let mut writes = Writes::default();
     if let Some(mut patch) = plan.volume {
         patch["metadata"]["resourceVersion"] = json!(volume.resource_version());
         let api: Api<PersistentVolume> = Api::all(cx.client.clone());
         let written = api.patch(&volume.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await?;
-        writes.record(&volumes, &written);
+        cx.record(&written);
     }
     if let Some(mut patch) = plan.claim {
         patch["metadata"] = json!({"resourceVersion": claim.resource_version()});
         let api: Api<PersistentVolumeClaim> = Api::namespaced(cx.client.clone(), &key.namespace);
         let written = api.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await?;
-        writes.record(&claims, &written);
+        cx.record(&written);
     }
     if let Some((reason, message)) = plan.event {
-        cx.recorder.normal(&cx.config.clock, reference(&*claim), reason, message);
+        cx.normal(&*claim, reason, message);
     }
-    writes.wait_for_caches().await;
     Ok(Next::Wait)
 }
 

@@ -9,7 +9,7 @@ use corten_api::api::core::v1::{Node, PersistentVolume};
 use corten_api::generation::{self, HOLD_ANNOTATION, Hold, INVENTORY_ANNOTATION};
 use corten_api::well_known::{RETAIN_UNTIL_ANNOTATION, VOLUME_NODE_LABEL};
 use corten_base::Timestamp;
-use corten_client::{Api, Informer, Key, Next, Writes};
+use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -25,12 +25,8 @@ const REMINDER: Duration = Duration::from_secs(20);
 
 pub(crate) async fn run(cx: Context) {
     let (volumes, nodes) = (cx.informers.get::<PersistentVolume>(), cx.informers.get::<Node>());
-    let (queue, clock) = (cx.queue.clone(), cx.config.clock.clone());
-    volumes.on_change(move |_, new| {
-        new.filter(|it| is_restored(it, clock.now()))
-            .into_iter()
-            .for_each(|volume| queue.add(Key::from_object(volume)));
-    });
+    let clock = cx.config.clock.clone();
+    cx.enqueue_if(&volumes, move |volume| is_restored(volume, clock.now()));
     let (queue, clock, cache) = (cx.queue.clone(), cx.config.clock.clone(), volumes.clone());
     nodes.on_change(move |old, new| {
         let [old, new] = [old, new].map(|node| annotation(&node?.metadata, INVENTORY_ANNOTATION));
@@ -77,9 +73,7 @@ async fn sync(
         let annotations = json!({HOLD_ANNOTATION: hold.as_ref().map(Hold::encode)});
         let patch = json!({"metadata": {"resourceVersion": volume.resource_version(), "annotations": annotations}});
         let api: Api<PersistentVolume> = Api::all(cx.client.clone());
-        let mut writes = Writes::default();
-        writes.record(&volumes, &api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await?);
-        writes.wait_for_caches().await;
+        cx.record(&api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await?);
     }
     let Some((hold, claim)) = hold.zip(claim_of(&volume)) else { return Ok(Next::Wait) };
     let message = hold.describe(&generation::claim(&volume).unwrap_or_default());

@@ -48,6 +48,12 @@ impl<K: Resource<DynamicType = ()>> Api<K> {
     {
         Self { client, request: Request::new(K::url_path(&(), Some(namespace))), kind: PhantomData }
     }
+
+    /// The collection that holds this object.
+    #[must_use]
+    pub fn for_object(client: Client, object: &K) -> Self {
+        Self { client, request: Request::new(K::url_path(&(), object.meta().namespace.as_deref())), kind: PhantomData }
+    }
 }
 
 type Result<T> = std::result::Result<T, Error>;

@@ -14,9 +14,9 @@ use corten_api::Typed;
 use corten_api::api::authorization::v1::SubjectAccessReview;
 use corten_api::api::certificates::v1::CertificateSigningRequest;
 use corten_api::api::core::v1::Node;
-use corten_client::{Api, Informer, Key, Next, Writes};
+use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::CertificateOrder;
@@ -28,8 +28,7 @@ const APPROVAL_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(cx: Context) {
     let requests = cx.informers.get::<CertificateSigningRequest>();
-    let queue = cx.queue.clone();
-    requests.on_change(move |_, new| new.into_iter().for_each(|request| queue.add(Key::from_object(request))));
+    cx.enqueue_if(&requests, |_| true);
     requests.synced().await;
     cx.run_workers(1, move |cx, key| sync(cx, requests.clone(), key)).await;
 }
@@ -37,15 +36,10 @@ pub(crate) async fn run(cx: Context) {
 async fn sync(cx: Context, requests: Informer<CertificateSigningRequest>, key: Key) -> Result<Next, Error> {
     let Some(request) = requests.by_key(&key) else { return Ok(Next::Wait) };
     let api: Api<CertificateSigningRequest> = Api::all(cx.client.clone());
-    let mut writes = Writes::default();
     let now = cx.config.clock.now();
     let written = match plan(&request, now) {
         Step::Wait(until) => return Ok(until.map_or(Next::Wait, Next::RequeueAfter)),
-        Step::Delete => {
-            let preconditions = Preconditions { uid: request.uid(), resource_version: request.resource_version() };
-            let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-            ignore_not_found(api.delete(&key.name, &params).await)?.flatten()
-        }
+        Step::Delete => cx.delete_unchanged(&*request, DeleteParams::default()).await?.flatten(),
         Step::Approve { subresource, message, claim } => {
             if !is_authorized(&cx, &request, subresource).await? {
                 tracing::debug!(request = key.name, subresource, "certificate signing request needs manual approval");
@@ -75,8 +69,7 @@ async fn sync(cx: Context, requests: Informer<CertificateSigningRequest>, key: K
             }
         }
     };
-    written.iter().for_each(|request| writes.record(&requests, request));
-    writes.wait_for_caches().await;
+    written.iter().for_each(|request| cx.record(request));
     Ok(Next::Wait)
 }
 

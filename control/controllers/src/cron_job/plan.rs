@@ -13,6 +13,7 @@ use corten_base::Timestamp;
 use corten_client::reference;
 use kube::ResourceExt;
 
+use crate::event::Event;
 use crate::job::{COMPLETE, finished_condition};
 use crate::owners;
 
@@ -35,24 +36,6 @@ pub(super) struct Plan {
     pub(super) status: CronJobStatus,
     /// Time until the next scheduled run.
     pub(super) requeue_after: Option<Duration>,
-}
-
-/// An event to record on the CronJob.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Event {
-    pub(super) warning: bool,
-    pub(super) reason: &'static str,
-    pub(super) message: String,
-}
-
-impl Event {
-    pub(super) fn normal(reason: &'static str, message: String) -> Self {
-        Self { warning: false, reason, message }
-    }
-
-    pub(super) fn warning(reason: &'static str, message: String) -> Self {
-        Self { warning: true, reason, message }
-    }
 }
 
 /// Plans for a CronJob and the Jobs that it owns.
@@ -167,7 +150,7 @@ fn schedule_job(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp, plan: &mut Pl
     }
     if missed > MAX_MISSED_STARTS {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        plan.events.push(Event::warning("TooManyMissedTimes", message.to_owned()));
+        plan.events.push(Event::warning("TooManyMissedTimes", message));
     }
     let name = format!("{}-{}", cron.name_any(), due.as_second().div_euclid(60));
     let started = plan.status.active.iter().flatten().any(|entry| entry.name.as_deref() == Some(&name));
@@ -179,7 +162,7 @@ fn schedule_job(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp, plan: &mut Pl
     match spec.concurrency_policy.as_deref() {
         Some("Forbid") if active > 0 => {
             let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            return plan.events.push(Event::normal("JobAlreadyActive", message.to_owned()));
+            return plan.events.push(Event::normal("JobAlreadyActive", message));
         }
         Some("Replace") => {
             let replaced = jobs.iter().filter(|job| is_active(&plan.status, job));

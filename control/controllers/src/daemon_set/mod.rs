@@ -19,14 +19,14 @@ use corten_api::api::core::v1::{Node, Pod};
 use corten_api::meta::LabelSelector;
 use corten_api::placement::target_node;
 use corten_api::selector::Labels;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::context::{Context, Error, ignore_not_found};
-use crate::controller_ref::{self, Claims};
+use crate::context::{Context, Error};
+use crate::controller_ref::{self};
 use crate::failed_pod_backoff::FailedPodBackoff;
 use crate::history::{self, History, REVISION_HASH_LABEL};
 use crate::pods::phase;
@@ -64,43 +64,27 @@ pub(crate) async fn run(cx: Context) {
     cx.run_workers(2, move |cx, key| sync(cx, Arc::clone(&caches), key)).await;
 }
 
+/// Reconciles a DaemonSet and returns the requeue delay.
 async fn sync(cx: Context, caches: Arc<Caches>, key: Key) -> Result<Next, Error> {
     let Some(set) = caches.sets.by_key(&key) else { return Ok(Next::Wait) };
-    let mut writes = Writes::default();
-    let result = reconcile(&cx, &set, &caches, &mut writes).await;
-    writes.wait_for_caches().await;
-    Ok(result?.map_or(Next::Wait, Next::RequeueAfter))
-}
-
-/// Reconciles a DaemonSet and returns the requeue delay.
-async fn reconcile(
-    cx: &Context,
-    set: &DaemonSet,
-    caches: &Caches,
-    writes: &mut Writes,
-) -> Result<Option<Duration>, Error> {
-    let Some(spec) = &set.spec else { return Ok(None) };
-    let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(None) };
+    let (cx, set) = (&cx, &*set);
+    let Some(spec) = &set.spec else { return Ok(Next::Wait) };
+    let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(Next::Wait) };
     if spec.selector == LabelSelector::default() {
         let message = "This daemon set is selecting all pods. A non-empty selector is required.";
-        cx.recorder.warning(&cx.config.clock, reference(set), "SelectingAll", message);
-        return Ok(None);
+        cx.warning(set, "SelectingAll", message);
+        return Ok(Next::Wait);
     }
     if set.metadata.deletion_timestamp.is_some() {
-        return Ok(None);
+        return Ok(Next::Wait);
     }
-    let pod_claims =
-        Claims::new(&set.metadata, &selector, &controller_ref::candidates(&set.metadata, &selector, &caches.pods));
-    controller_ref::adopt_and_release(cx, set, &pod_claims, &[], &caches.pods, writes).await?;
-    let revision_claims =
-        Claims::new(&set.metadata, &selector, &controller_ref::candidates(&set.metadata, &selector, &caches.revisions));
-    controller_ref::adopt_and_release(cx, set, &revision_claims, &[], &caches.revisions, writes).await?;
-    let revisions = history::sorted(revision_claims.owned);
+    let pods = controller_ref::claim(cx, set, &selector, &caches.pods).await?;
+    let revisions = history::sorted(controller_ref::claim(cx, set, &selector, &caches.revisions).await?);
 
     let before = set.status.clone().unwrap_or_default();
-    let history = History { cx, owner: set, label: REVISION_HASH_LABEL, cache: &caches.revisions };
+    let history = History { cx, owner: set, label: REVISION_HASH_LABEL };
     let mut collisions = before.collision_count;
-    let current = history.record(&revisions, &spec.template, &mut collisions, writes).await?;
+    let current = history.record(&revisions, &spec.template, &mut collisions).await?;
     let hash = hash_of(&current);
     let is_duplicate = |revision: &Arc<ControllerRevision>| {
         revision.data == current.data && revision.metadata.name != current.metadata.name
@@ -108,29 +92,29 @@ async fn reconcile(
     let (duplicates, revisions): (Vec<_>, Vec<_>) = revisions.into_iter().partition(is_duplicate);
     if !duplicates.is_empty() {
         // Remove duplicates, or a rollback would return to the current template.
-        relabel_pods(cx, &pod_claims.owned, &duplicates, &hash, &caches.pods, writes).await?;
+        relabel_pods(cx, &pods, &duplicates, &hash).await?;
         history.delete(duplicates).await?;
     }
     let view = View {
         set,
         spec,
         nodes: caches.nodes.list(),
-        backoff: failed_pod_delays(set, &pod_claims.owned, &caches.backoff),
-        pods: pod_claims.owned,
+        backoff: failed_pod_delays(set, &pods, &caches.backoff),
+        pods,
         hash: &hash,
         collisions,
     };
     let plan = plan(&view, cx.config.clock.now());
     let (requeue_after, status) = (plan.requeue_after, plan.status.clone());
-    let result = execute(cx, set, plan, caches, writes).await;
-    let written = statuses::update_if_changed(cx, set, &before, &status, &caches.sets, writes).await;
+    let result = execute(cx, set, plan).await;
+    let written = statuses::update_if_changed(cx, set, &before, &status).await;
     result.and(written)?;
     let live = history::referenced_by(view.pods.iter().map(|pod| &pod.metadata));
     let is_live = |revision: &ControllerRevision| {
         live.contains(&*hash_of(revision)) || revision.metadata.name == current.metadata.name
     };
     history.delete(history::revisions_to_prune(&revisions, spec.revision_history_limit, is_live)).await?;
-    Ok(requeue_after)
+    Ok(requeue_after.map_or(Next::Wait, Next::RequeueAfter))
 }
 
 /// Returns the hash that pods use to refer to a revision.
@@ -144,17 +128,13 @@ async fn relabel_pods(
     pods: &[Arc<Pod>],
     revisions: &[Arc<ControllerRevision>],
     hash: &str,
-    cache: &Informer<Pod>,
-    writes: &mut Writes,
 ) -> Result<(), Error> {
     let others: Vec<String> = revisions.iter().map(|other| hash_of(other)).filter(|other| other != hash).collect();
     for pod in
         pods.iter().filter(|pod| pod.labels().get(REVISION_HASH_LABEL).is_some_and(|label| others.contains(label)))
     {
-        let api: Api<Pod> = Api::namespaced(cx.client.clone(), &pod.namespace().unwrap_or_default());
         let patch = Patch::Merge(json!({"metadata": {"uid": pod.uid(), "labels": {REVISION_HASH_LABEL: hash}}}));
-        let patched = api.patch(&pod.name_any(), &PatchParams::default(), &patch).await;
-        ignore_not_found(patched)?.iter().for_each(|pod| writes.record(cache, pod));
+        cx.patch(&**pod, patch).await?;
     }
     Ok(())
 }
@@ -172,19 +152,18 @@ fn failed_pod_delays(set: &DaemonSet, pods: &[Arc<Pod>], backoff: &FailedPodBack
         .collect()
 }
 
-async fn execute(cx: &Context, set: &DaemonSet, plan: Plan, caches: &Caches, writes: &mut Writes) -> Result<(), Error> {
-    let clock = &cx.config.clock;
+async fn execute(cx: &Context, set: &DaemonSet, plan: Plan) -> Result<(), Error> {
     for (pod, node) in &plan.terminal {
         let name = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());
         if phase(pod) == "Failed" {
             let message = format!("Found failed daemon pod {name} on node {node}, will try to kill it");
-            cx.recorder.warning(clock, reference(set), "FailedDaemonPod", message);
+            cx.warning(set, "FailedDaemonPod", message);
         } else {
             let message = format!("Found succeeded daemon pod {name} on node {node}, will try to delete it");
-            cx.recorder.normal(clock, reference(set), "SucceededDaemonPod", message);
+            cx.normal(set, "SucceededDaemonPod", message);
         }
     }
-    let deleted = pod_control::delete(cx, set, &plan.delete, &caches.pods, writes).await;
-    let created = pod_control::create(cx, set, plan.create, &caches.pods, writes).await;
+    let deleted = pod_control::delete(cx, set, &plan.delete).await;
+    let created = pod_control::create(cx, set, plan.create).await;
     created.and(deleted)
 }

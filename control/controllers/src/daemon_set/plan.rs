@@ -15,7 +15,7 @@ use kube::ResourceExt;
 use super::rollout::{Limits, rolling_update};
 use super::status;
 use super::template::{Eligibility, is_updated, node_eligibility, pod_for, template};
-use crate::pods::{available_in, is_ready, is_terminal, phase};
+use crate::pods::{available_in, is_ready, is_terminal, node_of, phase};
 
 /// Maximum pods created or deleted per reconcile.
 const BURST: usize = 250;
@@ -102,10 +102,10 @@ pub(super) fn plan(view: &View<'_>, now: Timestamp) -> Plan {
         plan_node(&state, node, limits.allows_surge(), &mut create_on, &mut plan);
     }
     // Delete unscheduled pods whose node no longer exists; the pod GC handles scheduled ones.
-    let waiting = by_node.into_values().flatten().filter(|pod| {
-        let unscheduled = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_none_or(str::is_empty);
-        unscheduled && pod.metadata.deletion_timestamp.is_none()
-    });
+    let waiting = by_node
+        .into_values()
+        .flatten()
+        .filter(|pod| node_of(pod).is_none() && pod.metadata.deletion_timestamp.is_none());
     plan.delete.extend(waiting);
     // Continue a rollout only when every node has its pod.
     if create_on.is_empty() && plan.delete.is_empty() && limits.is_rolling() {
@@ -118,8 +118,7 @@ pub(super) fn plan(view: &View<'_>, now: Timestamp) -> Plan {
 
 /// Sort key for the pods of one node: scheduled ones first, then the oldest.
 fn sort_key(pod: &Pod) -> impl Ord + use<> {
-    let unscheduled = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_none_or(str::is_empty);
-    (unscheduled, pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.name_any())
+    (node_of(pod).is_none(), pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.name_any())
 }
 
 /// Ensures that a node has exactly one pod, if it should have one.

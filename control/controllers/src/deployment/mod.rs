@@ -9,19 +9,18 @@ mod status;
 mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use corten_api::api::apps::v1::{Deployment, ReplicaSet};
 use corten_api::api::core::v1::Pod;
 use corten_api::meta::LabelSelector;
 use corten_api::selector::Labels;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::json;
 
 use crate::context::{Context, Error, ignore_not_found, is_namespace_terminating};
-use crate::controller_ref::{self, Claims};
+use crate::controller_ref::{self};
 use crate::{owners, statuses};
 use plan::{Op, Plan, View, is_recreate, plan};
 use status::{CREATE_ERROR, with_create_error};
@@ -52,54 +51,31 @@ struct Caches {
     pods: Informer<Pod>,
 }
 
+/// Reconciles a Deployment and returns the requeue delay.
 async fn sync(cx: Context, caches: Arc<Caches>, key: Key) -> Result<Next, Error> {
     let Some(deployment) = caches.deployments.by_key(&key) else { return Ok(Next::Wait) };
-    let mut writes = Writes::default();
-    let result = reconcile(&cx, &deployment, &caches, &mut writes).await;
-    writes.wait_for_caches().await;
-    Ok(result?.map_or(Next::Wait, Next::RequeueAfter))
-}
-
-/// Reconciles a Deployment and returns the requeue delay.
-async fn reconcile(
-    cx: &Context,
-    deployment: &Arc<Deployment>,
-    caches: &Caches,
-    writes: &mut Writes,
-) -> Result<Option<Duration>, Error> {
-    let Some(spec) = &deployment.spec else { return Ok(None) };
-    let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(None) };
+    let (cx, deployment) = (&cx, &deployment);
+    let Some(spec) = &deployment.spec else { return Ok(Next::Wait) };
+    let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(Next::Wait) };
     if spec.selector == LabelSelector::default() {
         let message = "This deployment is selecting all pods. A non-empty selector is required.";
-        cx.recorder.warning(&cx.config.clock, reference(&**deployment), "SelectingAll", message);
-        return Ok(None);
+        cx.warning(&**deployment, "SelectingAll", message);
+        return Ok(Next::Wait);
     }
     let namespace = deployment.namespace().unwrap_or_default();
-    let set_claims = Claims::new(
-        &deployment.metadata,
-        &selector,
-        &controller_ref::candidates(&deployment.metadata, &selector, &caches.sets),
-    );
-    controller_ref::adopt_and_release(cx, &**deployment, &set_claims, &[], &caches.sets, writes).await?;
-    let sets: Vec<String> = set_claims.owned.iter().filter_map(|set| set.uid()).collect();
+    let owned = controller_ref::claim(cx, &**deployment, &selector, &caches.sets).await?;
+    let sets: Vec<String> = owned.iter().filter_map(|set| set.uid()).collect();
     // A rolling update needs only the ReplicaSets, so avoid reading the pods, which may be many.
     let pods = if is_recreate(spec) { caches.pods.claimable(&namespace, &sets, &selector) } else { Vec::new() };
-    let view = View { sets: set_claims.owned, pods, deployment: Arc::clone(deployment) };
+    let view = View { sets: owned, pods, deployment: Arc::clone(deployment) };
     let Plan { ops, requeue_after: again } = plan(&view, cx.config.clock.now());
-    execute(cx, deployment, ops, caches, writes).await?;
-    Ok(again)
+    execute(cx, deployment, ops).await?;
+    Ok(again.map_or(Next::Wait, Next::RequeueAfter))
 }
 
-async fn execute(
-    cx: &Context,
-    deployment: &Arc<Deployment>,
-    ops: Vec<Op>,
-    caches: &Caches,
-    writes: &mut Writes,
-) -> Result<(), Error> {
+async fn execute(cx: &Context, deployment: &Arc<Deployment>, ops: Vec<Op>) -> Result<(), Error> {
     let namespace = deployment.namespace().unwrap_or_default();
     let sets: Api<ReplicaSet> = Api::namespaced(cx.client.clone(), &namespace);
-    let deployments: Api<Deployment> = Api::namespaced(cx.client.clone(), &namespace);
     let params = PatchParams::default();
     let before = deployment.status.clone().unwrap_or_default();
     // Status updates are conditional on the cached object, or on the result of an earlier patch here.
@@ -107,15 +83,13 @@ async fn execute(
     for op in ops {
         match op {
             Op::CreateSet(set) => {
-                if !controller_ref::is_owner_live(cx, &**deployment).await?
-                    || !create(cx, deployment, &set, caches, writes).await?
-                {
+                if !controller_ref::is_owner_live(cx, &**deployment).await? || !create(cx, deployment, &set).await? {
                     return Ok(());
                 }
             }
             Op::PatchSet { name, patch } => {
                 let patched = sets.patch(&name, &params, &Patch::Strategic(patch)).await;
-                ignore_not_found(patched)?.iter().for_each(|set| writes.record(&caches.sets, set));
+                ignore_not_found(patched)?.iter().for_each(|set| cx.record(set));
             }
             Op::DeleteSet(set) => {
                 let preconditions = Some(Preconditions { uid: set.uid, resource_version: set.resource_version });
@@ -126,18 +100,13 @@ async fn execute(
             Op::Annotate(annotations) => {
                 let metadata = json!({"annotations": annotations, "resourceVersion": latest.resource_version()});
                 let patch = Patch::Merge(json!({"metadata": metadata}));
-                let Some(patched) = ignore_not_found(deployments.patch(&deployment.name_any(), &params, &patch).await)?
-                else {
-                    continue;
-                };
-                writes.record(&caches.deployments, &patched);
-                latest = Arc::new(patched);
+                latest = cx.patch(&**deployment, patch).await?.map_or(latest, Arc::new);
             }
             Op::Event(message) => {
-                cx.recorder.normal(&cx.config.clock, reference(&**deployment), "ScalingReplicaSet", message);
+                cx.normal(&**deployment, "ScalingReplicaSet", message);
             }
             Op::Status(status) => {
-                statuses::update_if_changed(cx, &*latest, &before, &*status, &caches.deployments, writes).await?;
+                statuses::update_if_changed(cx, &*latest, &before, &*status).await?;
             }
         }
     }
@@ -146,19 +115,13 @@ async fn execute(
 
 /// Creates the ReplicaSet for a template and returns whether it did. After a name collision, the next reconcile uses
 /// another hash.
-async fn create(
-    cx: &Context,
-    deployment: &Deployment,
-    set: &ReplicaSet,
-    caches: &Caches,
-    writes: &mut Writes,
-) -> Result<bool, Error> {
+async fn create(cx: &Context, deployment: &Deployment, set: &ReplicaSet) -> Result<bool, Error> {
     let api: Api<ReplicaSet> = Api::namespaced(cx.client.clone(), &deployment.namespace().unwrap_or_default());
     let before = deployment.status.clone().unwrap_or_default();
     let mut after = before.clone();
     let error = match api.create(&PostParams::default(), set).await {
         Ok(set) => {
-            writes.record(&caches.sets, &set);
+            cx.record(&set);
             return Ok(true);
         }
         Err(error) if is_namespace_terminating(&error) => return Ok(false),
@@ -170,7 +133,7 @@ async fn create(
                 existing.filter(|existing| is_owned(existing) && template(existing) == template(set))
             {
                 // Created earlier; the cache is stale.
-                writes.record(&caches.sets, &existing);
+                cx.record(&existing);
                 return Ok(false);
             }
             // Hash collision with another template: increment the count to get a new hash.
@@ -180,9 +143,9 @@ async fn create(
         Err(error) => {
             let (error, name) = (Error::from(error), set.name_any());
             // The create may have succeeded with its response lost, and the next plan must count the set's pods.
-            api.get_opt(&name).await.iter().flatten().for_each(|created| writes.record(&caches.sets, created));
+            api.get_opt(&name).await.iter().flatten().for_each(|created| cx.record(created));
             let message = format!("Failed to create new replica set {name:?}: {error}");
-            cx.recorder.warning(&cx.config.clock, reference(deployment), CREATE_ERROR, message);
+            cx.warning(deployment, CREATE_ERROR, message);
             let deadline = deployment.spec.as_ref().and_then(|spec| spec.progress_deadline_seconds);
             if deadline.is_some_and(|seconds| seconds < i32::MAX) {
                 after = with_create_error(&before, &name, &error.to_string(), cx.config.clock.now());
@@ -190,6 +153,6 @@ async fn create(
             Some(error)
         }
     };
-    statuses::update_if_changed(cx, deployment, &before, &after, &caches.deployments, writes).await?;
+    statuses::update_if_changed(cx, deployment, &before, &after).await?;
     error.map_or(Ok(false), Err)
 }

@@ -10,7 +10,7 @@ mod stale;
 
 use corten_api::api::core::v1::Pod;
 use corten_api::api::policy::v1::PodDisruptionBudget;
-use corten_client::{Informer, Key, Next, Queue, Selecting, Writes, reference};
+use corten_client::{Informer, Key, Next, Queue, Selecting};
 
 use crate::context::{Context, Error, pace};
 use crate::statuses;
@@ -21,8 +21,7 @@ pub(crate) async fn run(cx: Context) {
     let (budgets, pods) = (cx.informers.get::<PodDisruptionBudget>(), cx.informers.get::<Pod>());
     let scales = ScaleFinder::new(&cx);
     let stale_queue = Queue::default();
-    let queue = cx.queue.clone();
-    budgets.on_change(move |_, new| new.into_iter().for_each(|budget| queue.add(Key::from_object(budget))));
+    cx.enqueue_if(&budgets, |_| true);
     let (queue, budget_cache, stale) = (cx.queue.clone(), budgets.clone(), stale_queue.clone());
     pods.on_change(move |old, new| {
         let budgets = [old, new].into_iter().flatten().flat_map(|pod| budget_cache.selecting(&pod.metadata));
@@ -53,26 +52,17 @@ async fn sync(
     let selected = budget.selector().map(|selector| pods.labelled(&key.namespace, &selector)).unwrap_or_default();
     let scale = if plan::needs_scale(&budget) { scales.expected_scale(&cx, &selected).await? } else { Ok(0) };
     let Plan { status, events, overdue, requeue_after: again } = plan(&budget, &selected, scale, cx.config.clock.now());
-    let clock = &cx.config.clock;
-    for event in events {
-        let object = reference(&*budget);
-        if event.warning {
-            cx.recorder.warning(clock, object, event.reason, event.message);
-        } else {
-            cx.recorder.normal(clock, object, event.reason, event.message);
-        }
-    }
+    events.iter().for_each(|event| cx.emit(&*budget, event));
     for pod in overdue {
         let message = format!("Pod was expected by PDB {key} to be deleted but it wasn't");
-        cx.recorder.warning(clock, reference(&*pod), "NotDeleted", message);
+        cx.warning(&*pod, "NotDeleted", message);
     }
-    let mut writes = Writes::default();
     if let Some(status) = status {
         // Evictions also write the status, so the update is conditional on the cached version.
         let before = budget.status.clone().unwrap_or_default();
-        statuses::update(&cx, &*budget, &before, &status, &budgets, &mut writes).await?;
+        statuses::update(&cx, &*budget, &before, &status).await?;
     }
-    writes.wait_for_caches().await;
+    cx.wait_for_caches().await;
     pace(selected).await;
     Ok(again.map_or(Next::Wait, Next::RequeueAfter))
 }

@@ -11,6 +11,7 @@ use corten_api::meta::{Condition, Time};
 use corten_base::Timestamp;
 use kube::ResourceExt;
 
+use crate::event::Event;
 use crate::int_or_percent;
 use crate::pods::is_ready;
 
@@ -28,14 +29,6 @@ pub(super) struct Plan {
     pub(super) overdue: Vec<Arc<Pod>>,
     /// Time until the next evicted pod is overdue.
     pub(super) requeue_after: Option<Duration>,
-}
-
-/// An event to record on the budget.
-#[derive(Debug)]
-pub(super) struct Event {
-    pub(super) warning: bool,
-    pub(super) reason: &'static str,
-    pub(super) message: String,
 }
 
 /// Whether the budget depends on the scale of the pods' controllers.
@@ -58,14 +51,13 @@ pub(super) fn plan(
     let before = budget.status.clone().unwrap_or_default();
     let generation = budget.metadata.generation;
     if pods.is_empty() {
-        let message = "No matching pods found".to_owned();
-        plan.events.push(Event { warning: false, reason: "NoPods", message });
+        plan.events.push(Event::normal("NoPods", "No matching pods found"));
     }
     let mut status = before.clone();
     match expected_counts(budget, pods, scale) {
         Err(error) => {
             let message = format!("Failed to calculate the number of expected pods: {error}");
-            plan.events.push(Event { warning: true, reason: "CalculateExpectedPodCountFailed", message });
+            plan.events.push(Event::warning("CalculateExpectedPodCountFailed", message));
             // Fail safe: allow no disruptions.
             status.disruptions_allowed = Some(0);
             set_allowed(&mut status, generation, (false, "SyncFailed", &error), now);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Pod, PodCondition};
 use corten_base::Timestamp;
-use corten_client::{Api, Informer, Key, Next};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -36,7 +36,6 @@ pub(super) async fn sync(cx: Context, pods: Informer<Pod>, key: Key) -> Result<N
     let condition = json!({"type": "DisruptionTarget", "status": "False", "lastTransitionTime": at});
     let metadata = json!({"uid": pod.uid(), "resourceVersion": pod.resource_version()});
     let patch = Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [condition]}}));
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &key.namespace);
-    ignore_not_found(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
+    ignore_not_found(cx.api(&*pod).patch_status(&key.name, &PatchParams::default(), &patch).await)?;
     Ok(Next::Wait)
 }

@@ -23,13 +23,13 @@ use corten_api::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler,
 use corten_api::api::core::v1::Pod;
 use corten_api::quantity::Quantity;
 use corten_api::selector::Labels;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 use behavior::History;
 use metrics::MetricsReader;
 use plan::{Conditions, Failure, Plan, needs_metrics};
@@ -187,7 +187,7 @@ impl Scaler {
                 histories.entry(key.clone()).or_default().record_scale_event(scale.spec_replicas, replicas, now);
                 drop(histories);
                 let message = format!("New size: {replicas}; reason: {reason}");
-                cx.recorder.normal(&cx.config.clock, reference(autoscaler), "SuccessfulRescale", message);
+                cx.normal(autoscaler, "SuccessfulRescale", message);
             }
             Err(error) => {
                 let warning = format!("New size: {replicas}; reason: {reason}; error: {error}");
@@ -217,7 +217,7 @@ impl Scaler {
             return;
         }
         for (reason, message) in warnings {
-            cx.recorder.warning(&cx.config.clock, reference(autoscaler), reason, message);
+            cx.warning(autoscaler, reason, message);
         }
     }
 
@@ -239,14 +239,7 @@ impl Scaler {
             fields.insert("currentMetrics".to_owned(), Value::Null);
         }
         let metadata = json!({"uid": autoscaler.uid(), "resourceVersion": autoscaler.resource_version()});
-        let namespace = autoscaler.namespace().unwrap_or_default();
-        let api: Api<HorizontalPodAutoscaler> = Api::namespaced(cx.client.clone(), &namespace);
-        let patch = Patch::Merge(json!({"metadata": metadata, "status": value}));
-        let written =
-            ignore_not_found(api.patch_status(&autoscaler.name_any(), &PatchParams::default(), &patch).await)?;
-        let mut writes = Writes::default();
-        written.iter().for_each(|written| writes.record(&self.autoscalers, written));
-        writes.wait_for_caches().await;
+        cx.patch_status(autoscaler, Patch::Merge(json!({"metadata": metadata, "status": value}))).await?;
         Ok(Next::RequeueAfter(SYNC_PERIOD))
     }
 }

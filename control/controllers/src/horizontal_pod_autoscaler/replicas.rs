@@ -11,7 +11,7 @@ use corten_api::quantity::Quantity;
 use corten_base::Timestamp;
 use kube::ResourceExt;
 
-use crate::pods::phase;
+use crate::pods::{is_running_and_ready, phase};
 
 /// CPU initialization period: for this long after a pod starts, its CPU usage may not be representative.
 const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
@@ -144,25 +144,14 @@ pub(super) fn from_value(current: i32, ready: usize, value: i64, target: i64, to
 pub(super) fn from_average_value(status_replicas: i32, value: i64, target: i64, tolerance: Tolerance) -> Proposal {
     let ratio = if status_replicas == 0 { f64::INFINITY } else { divide(value, target) / f64::from(status_replicas) };
     let replicas = if tolerance.contains(ratio) { status_replicas } else { ceil(divide(value, target)) };
-    let average = if status_replicas == 0 { 0 } else { value.div_ceil_by(i64::from(status_replicas)) };
+    let replicas_now = i64::from(status_replicas);
+    let average = if replicas_now == 0 { 0 } else { (value + replicas_now - 1) / replicas_now };
     Proposal { replicas, utilization: None, average }
-}
-
-/// Ceiling division for non-negative values.
-trait DivCeil {
-    fn div_ceil_by(self, by: Self) -> Self;
-}
-
-impl DivCeil for i64 {
-    fn div_ceil_by(self, by: Self) -> Self {
-        (self + by - 1).checked_div(by).unwrap_or(0)
-    }
 }
 
 /// Counts the running and ready pods.
 pub(super) fn ready_count(pods: &[&Pod]) -> usize {
-    let is_ready = |pod: &&&Pod| phase(pod) == "Running" && crate::pods::is_ready(pod);
-    pods.iter().filter(is_ready).count()
+    pods.iter().filter(|pod| is_running_and_ready(pod)).count()
 }
 
 /// Pods grouped by readiness and metric availability.

@@ -5,6 +5,8 @@ use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
 
+use crate::discovery::root_path;
+
 /// The `scale` subresource of a target.
 #[derive(Clone, Debug)]
 pub(super) struct Scale {
@@ -26,7 +28,7 @@ impl Scale {
         name: &str,
     ) -> Result<Self, String> {
         let resource = resource_of(client, version, kind).await?;
-        let path = format!("{}/namespaces/{namespace}/{resource}/{name}/scale", root(version));
+        let path = format!("{}/namespaces/{namespace}/{resource}/{name}/scale", root_path(version));
         let scale = get(client, &path).await.map_err(|error| error_message(&error))?;
         let number = |value: &Value| value.as_i64().and_then(|number| i32::try_from(number).ok()).unwrap_or(0);
         Ok(Self {
@@ -49,13 +51,9 @@ impl Scale {
     }
 }
 
-fn root(version: &str) -> String {
-    if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") }
-}
-
 /// Returns the resource name (plural) of a kind.
 pub(super) async fn resource_of(client: &Client, version: &str, kind: &str) -> Result<String, String> {
-    let list = get(client, &root(version)).await.map_err(|error| error_message(&error))?;
+    let list = get(client, &root_path(version)).await.map_err(|error| error_message(&error))?;
     let is_match = |resource: &&Value| {
         resource["kind"] == kind && resource["name"].as_str().is_some_and(|name| !name.contains('/'))
     };

@@ -22,21 +22,21 @@ use std::time::Duration;
 
 use corten_api::api::batch::v1::Job;
 use corten_api::api::core::v1::Pod;
-use corten_client::{Api, Informer, Key, Next, Queue, Selecting, Writes, reference};
+use corten_client::{Api, Informer, Key, Next, Queue, Selecting};
 use futures::future::join_all;
 use kube::ResourceExt;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{ListParams, Patch};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Error, ignore_not_found, is_namespace_terminating};
+use crate::context::{Context, Error, is_namespace_terminating};
 use crate::controller_ref::{self, Claims};
 use crate::pods::is_active;
 use crate::{owners, pod_control, statuses};
 use backoff::Backoff;
 pub(crate) use conditions::{COMPLETE, finished_condition};
 use members::{FINALIZER, has_tracking_finalizer, is_managed_externally};
-use plan::{Event, Plan, count, plan};
+use plan::{Plan, count, plan};
 use template::Identity;
 
 /// Requeue delay while the cache lags behind this controller's last write.
@@ -131,11 +131,7 @@ async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     if state.as_ref().is_some_and(|state| version(&job) < state.version) {
         return Ok(Next::RequeueAfter(STALE_CACHE_RETRY));
     }
-    let mut writes = Writes::default();
-    let result = reconcile(&cx, &caches, &key, &job, state, &mut writes).await;
-    // Even after a failure, the cache must reflect the writes before the next reconcile.
-    writes.wait_for_caches().await;
-    Ok(result?.map_or(Next::Wait, Next::RequeueAfter))
+    Ok(reconcile(&cx, &caches, &key, &job, state).await?.map_or(Next::Wait, Next::RequeueAfter))
 }
 
 async fn reconcile(
@@ -144,17 +140,15 @@ async fn reconcile(
     key: &Key,
     job: &Job,
     state: Option<JobState>,
-    writes: &mut Writes,
 ) -> Result<Option<Duration>, Error> {
-    let owned = claim_pods(cx, job, &caches.pods, writes).await?;
+    let owned = claim_pods(cx, job, &caches.pods).await?;
     let mut plan = plan(job, &owned, state.as_ref().map(|state| &state.backoff), cx.config.clock.now());
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &key.namespace);
     if plan.untrack_before_delete {
-        delete_uncounted(cx, job, &plan.delete, &caches.pods, writes).await?;
+        delete_uncounted(cx, job, &plan.delete).await?;
     } else {
-        pod_control::delete(cx, job, &plan.delete, &caches.pods, writes).await?;
+        pod_control::delete(cx, job, &plan.delete).await?;
     }
-    let (missing, failure) = create(cx, job, &plan, &caches.pods, writes).await;
+    let (missing, failure) = create(cx, job, &plan).await;
     if let Some(status) = plan.status.as_mut().filter(|_| missing > 0) {
         status.active = status.active.map(|active| active - count(missing)).filter(|active| *active > 0);
     }
@@ -165,85 +159,50 @@ async fn reconcile(
     };
     if let Some(status) = plan.status.as_ref().filter(|status| job.status.as_ref() != Some(*status)) {
         let before = job.status.clone().unwrap_or_default();
-        let written = statuses::update(cx, job, &before, status, &caches.jobs, writes).await?;
+        let written = statuses::update(cx, job, &before, status).await?;
         let Some(written) = written else { return Ok(None) };
         new_state.version = version(&written);
     }
     caches.set_state(key, Some(new_state));
-    plan.events.iter().for_each(|event| record_event(cx, job, event));
-    remove_finalizers(&api, &plan.untrack, caches, writes).await?;
+    plan.events.iter().for_each(|event| cx.emit(job, event));
+    remove_finalizers(cx, &plan.untrack).await?;
     failure.map_or(Ok(plan.requeue_after), Err)
 }
 
 /// Returns a Job's pods, adopting matching orphans and releasing pods that no longer match.
-async fn claim_pods(
-    cx: &Context,
-    job: &Job,
-    pods: &Informer<Pod>,
-    writes: &mut Writes,
-) -> Result<Vec<Arc<Pod>>, Error> {
+async fn claim_pods(cx: &Context, job: &Job, pods: &Informer<Pod>) -> Result<Vec<Arc<Pod>>, Error> {
     let Some(selector) = job.selector() else { return Ok(Vec::new()) };
     let mut claims = Claims::new(&job.metadata, &selector, &controller_ref::candidates(&job.metadata, &selector, pods));
     // Adopt only active pods: a finished one may have been counted before it was orphaned.
     claims.adopt.retain(|pod| is_active(pod));
     claims.owned.retain(|pod| is_active(pod) || owners::is_controlled_by(&pod.metadata, &job.metadata));
-    controller_ref::adopt_and_release(cx, job, &claims, &[FINALIZER], pods, writes).await?;
+    controller_ref::adopt_and_release(cx, job, &claims, &[FINALIZER]).await?;
     Ok(claims.owned)
-}
-
-fn record_event(cx: &Context, job: &Job, event: &Event) {
-    let (clock, job) = (&cx.config.clock, reference(job));
-    if event.warning {
-        cx.recorder.warning(clock, job, &event.reason, &*event.message);
-    } else {
-        cx.recorder.normal(clock, job, &event.reason, &*event.message);
-    }
 }
 
 /// Removes the finalizer from pods that must not be counted, then deletes them. A pod that differs from the cached
 /// version is kept and causes an error: it may have succeeded in the meantime, and its work would be repeated.
-async fn delete_uncounted(
-    cx: &Context,
-    job: &Job,
-    pods: &[Arc<Pod>],
-    cache: &Informer<Pod>,
-    writes: &mut Writes,
-) -> Result<(), Error> {
-    let api: &Api<Pod> = &Api::namespaced(cx.client.clone(), &job.namespace().unwrap_or_default());
-    let unchanged = pods.iter().map(|pod| async move {
+async fn delete_uncounted(cx: &Context, job: &Job, pods: &[Arc<Pod>]) -> Result<(), Error> {
+    let unchanged = pods.iter().map(|pod| {
         let mut patch = remove_finalizer_patch(pod);
         patch["metadata"]["resourceVersion"] = pod.resource_version().into();
-        ignore_not_found(api.patch(&pod.name_any(), &PatchParams::default(), &Patch::Strategic(patch)).await)
+        cx.patch(&**pod, Patch::Strategic(patch))
     });
     let (mut untracked, mut failure) = (Vec::new(), None);
     for result in join_all(unchanged).await {
         match result {
-            Ok(pod) => untracked.extend(pod.inspect(|pod| writes.record(cache, pod)).map(Arc::new)),
+            Ok(pod) => untracked.extend(pod.map(Arc::new)),
             Err(error) => failure = Some(error.into()),
         }
     }
-    pod_control::delete(cx, job, &untracked, cache, writes).await?;
+    pod_control::delete(cx, job, &untracked).await?;
     failure.map_or(Ok(()), Err)
 }
 
 /// Removes the tracking finalizer from these pods.
-async fn remove_finalizers(
-    api: &Api<Pod>,
-    pods: &[Arc<Pod>],
-    caches: &Caches,
-    writes: &mut Writes,
-) -> Result<(), Error> {
-    let all = join_all(pods.iter().map(|pod| remove_finalizer(api, pod))).await;
-    for result in all {
-        result?.iter().for_each(|pod| writes.record(&caches.pods, pod));
-    }
-    Ok(())
-}
-
-/// Removes the tracking finalizer from a pod.
-async fn remove_finalizer(api: &Api<Pod>, pod: &Pod) -> Result<Option<Pod>, Error> {
-    let patch = Patch::Strategic(remove_finalizer_patch(pod));
-    Ok(ignore_not_found(api.patch(&pod.name_any(), &PatchParams::default(), &patch).await)?)
+async fn remove_finalizers(cx: &Context, pods: &[Arc<Pod>]) -> kube::Result<()> {
+    let patches = pods.iter().map(|pod| cx.patch(&**pod, Patch::Strategic(remove_finalizer_patch(pod))));
+    join_all(patches).await.into_iter().try_for_each(|result| result.map(drop))
 }
 
 fn remove_finalizer_patch(pod: &Pod) -> Value {
@@ -251,16 +210,9 @@ fn remove_finalizer_patch(pod: &Pod) -> Value {
 }
 
 /// Creates the planned pods. Returns how many were not created, and the error, if any.
-async fn create(
-    cx: &Context,
-    job: &Job,
-    plan: &Plan,
-    pods: &Informer<Pod>,
-    writes: &mut Writes,
-) -> (usize, Option<Error>) {
+async fn create(cx: &Context, job: &Job, plan: &Plan) -> (usize, Option<Error>) {
     let Some(spec) = &job.spec else { return (0, None) };
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &job.namespace().unwrap_or_default());
-    let event = |warning, reason: &str, message| Event { warning, reason: reason.to_owned(), message };
     // Slow start: batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a hundred times.
     let (mut remaining, mut batch) = (plan.create.as_slice(), 1);
     while !remaining.is_empty() {
@@ -270,12 +222,8 @@ async fn create(
         for result in pod_control::create_batch(&api, current.iter().map(new)).await {
             match result {
                 Ok(pod) => {
-                    writes.record(pods, &pod);
-                    record_event(
-                        cx,
-                        job,
-                        &event(false, "SuccessfulCreate", format!("Created pod: {}", pod.name_any())),
-                    );
+                    cx.record(&pod);
+                    cx.normal(job, "SuccessfulCreate", format!("Created pod: {}", pod.name_any()));
                 }
                 Err(error) => {
                     is_unsure |= !matches!(&error, kube::Error::Api(status) if status.code < 500);
@@ -288,13 +236,13 @@ async fn create(
             // created twice.
             let params =
                 ListParams { label_selector: job.selector().map(|params| params.to_string()), ..ListParams::default() };
-            api.list(&params).await.iter().flatten().for_each(|pod| writes.record(pods, pod));
+            api.list(&params).await.iter().flatten().for_each(|pod| cx.record(pod));
         }
         if let Some(error) = failure {
             // A terminating namespace is not an error.
             let is_terminating = is_namespace_terminating(&error);
             if !is_terminating {
-                record_event(cx, job, &event(true, "FailedCreate", format!("Error creating: {error}")));
+                cx.warning(job, "FailedCreate", format!("Error creating: {error}"));
             }
             return (refused + rest.len(), (!is_terminating).then_some(error.into()));
         }

@@ -41,7 +41,6 @@ pub(super) async fn sync(cx: Context, pods: Informer<Pod>, key: Key) -> Result<N
     let mut patch = remove_finalizer_patch(&pod);
     // Require the cached resourceVersion: the pod may have been adopted since.
     patch["metadata"]["resourceVersion"] = pod.resource_version().into();
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &key.namespace);
-    ignore_not_found(api.patch(&pod.name_any(), &PatchParams::default(), &Patch::Strategic(patch)).await)?;
+    ignore_not_found(cx.api(&*pod).patch(&pod.name_any(), &PatchParams::default(), &Patch::Strategic(patch)).await)?;
     Ok(Next::Wait)
 }

@@ -19,6 +19,7 @@ use super::members::{Member, finished_at, is_indexed, is_managed_externally, rep
 use super::policy::{FailureAction, match_failure_policy, match_success_policy};
 use super::retries::IndexRetries;
 use super::template::Identity;
+use crate::event::Event;
 
 /// Maximum pods created or deleted per reconcile.
 const BURST: usize = 500;
@@ -48,14 +49,6 @@ impl Plan {
     fn requeue_within(&mut self, after: Duration) {
         self.requeue_after = Some(self.requeue_after.map_or(after, |earliest| earliest.min(after)));
     }
-}
-
-/// An event to record on the Job.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Event {
-    pub(super) warning: bool,
-    pub(super) reason: String,
-    pub(super) message: String,
 }
 
 /// The final result of a Job, with its reason.
@@ -373,7 +366,7 @@ fn update_suspended(view: &View<'_>, status: &mut JobStatus, plan: &mut Plan) {
     if conditions::set(status, (SUSPENDED, suspended), (reason, message), view.now) {
         // The active deadline restarts on resume.
         status.start_time = (!suspended).then_some(Time(view.now));
-        plan.events.push(Event { warning: false, reason: event.to_owned(), message: message.to_owned() });
+        plan.events.push(Event::normal(event, message));
     }
 }
 
@@ -439,14 +432,12 @@ fn finish(view: &View<'_>, status: &mut JobStatus, plan: &mut Plan, outcome: &Ou
         status.completion_time = Some(Time(view.now));
         let exceeded = view.spec.completions.filter(|exceeded| status.succeeded.unwrap_or(0) > *exceeded);
         if exceeded.is_some() {
-            let message = "Too many succeeded pods recorded after completion count reached".to_owned();
-            plan.events.push(Event { warning: true, reason: "TooManySucceededPods".to_owned(), message });
+            let message = "Too many succeeded pods recorded after completion count reached";
+            plan.events.push(Event::warning("TooManySucceededPods", message));
         }
-        let (reason, message) = ("Completed".to_owned(), "Job completed".to_owned());
-        plan.events.push(Event { warning: false, reason, message });
+        plan.events.push(Event::normal("Completed", "Job completed"));
     } else {
         conditions::set(status, (FAILED, true), cause, view.now);
-        let (reason, message) = (outcome.reason.clone(), outcome.message.clone());
-        plan.events.push(Event { warning: true, reason, message });
+        plan.events.push(Event::warning(&outcome.reason, &outcome.message));
     }
 }

@@ -1,12 +1,11 @@
 //! Builds the pods of a Job.
 
 use corten_api::api::batch::v1::{Job, JobSpec};
-use corten_api::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
-use corten_api::meta::ObjectMeta;
+use corten_api::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec};
 use kube::ResourceExt;
 
 use super::members::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
-use crate::owners;
+use crate::pod_control;
 
 const INDEX_ENV_VAR: &str = "JOB_COMPLETION_INDEX";
 /// Maximum `generateName` length that leaves room for the random suffix.
@@ -48,19 +47,9 @@ pub(super) fn pod(job: &Job, spec: &JobSpec, identity: &Identity) -> Pod {
     if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
         finalizers.push(FINALIZER.to_owned());
     }
-    Pod {
-        metadata: ObjectMeta {
-            generate_name: Some(prefix),
-            namespace: job.namespace(),
-            labels: meta.labels,
-            annotations: meta.annotations,
-            finalizers: meta.finalizers,
-            owner_references: Some(vec![owners::reference(job)]),
-            ..ObjectMeta::default()
-        },
-        spec: Some(pod_spec),
-        status: None,
-    }
+    let mut pod = pod_control::from_template(job, &PodTemplateSpec { metadata: Some(meta), spec: Some(pod_spec) });
+    pod.metadata.generate_name = Some(prefix);
+    pod
 }
 
 fn add_index_env_var(container: &mut Container) {

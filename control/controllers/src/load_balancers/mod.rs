@@ -18,9 +18,9 @@ use corten_api::meta::{Condition, Time};
 use corten_api::selector::Labels;
 use corten_api::well_known::{POOL_ADDRESS_CONDITION as POOL_ADDRESS, ingress_ports};
 use corten_base::Timestamp;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -28,7 +28,7 @@ use self::plan::{
     Outcome, Plan, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_targets, plan,
     pod_ports,
 };
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 use crate::managed_slices::SERVICE_NAME;
 use crate::statuses;
 
@@ -239,16 +239,15 @@ async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
     let pooled = if ranges.is_empty() { BTreeMap::new() } else { pool::plan(&view, ranges) };
     let Plan { outcomes, omissions } = plan(&view, &pooled);
     warn(&cx, &view, omissions, &mut caches.warnings.lock());
-    let (mut writes, mut failed) = (Writes::default(), None);
+    let mut failed = None;
     for service in &view.services {
         let outcome = outcomes.get(&Key::from_object(&**service));
         // A failed update must not block the other Services.
-        if let Err(error) = advance(&cx, service, outcome, &caches.services, &mut writes).await {
+        if let Err(error) = advance(&cx, service, outcome).await {
             failed = Some(error);
         }
     }
     // Each write triggers another reconcile, which takes the next step.
-    writes.wait_for_caches().await;
     failed.map_or(Ok(Next::Wait), Err)
 }
 
@@ -264,35 +263,28 @@ fn warn<'a>(cx: &Context, view: &'a View, omissions: Vec<(&'a Service, String)>,
     for (reason, (service, why)) in conflicts.chain(omissions.into_iter().map(|it| ("IPFamilyUnavailable", it))) {
         let key = (Key::from_object(service), reason);
         if known.get(&key) != Some(&why) {
-            cx.recorder.warning(&cx.config.clock, reference(service), reason, &*why);
+            cx.warning(service, reason, &*why);
         }
         reported.insert(key, why);
     }
 }
 
-async fn advance(
-    cx: &Context,
-    service: &Service,
-    outcome: Option<&Outcome>,
-    cache: &Informer<Service>,
-    writes: &mut Writes,
-) -> Result<(), Error> {
-    let clock = &cx.config.clock;
+async fn advance(cx: &Context, service: &Service, outcome: Option<&Outcome>) -> Result<(), Error> {
     let has_pool = !cx.config.load_balancer_pool.is_empty();
-    let Some(step) = step(service, outcome, has_pool, clock.now()) else { return Ok(()) };
-    let record_event = |reason, message: &str| cx.recorder.normal(clock, reference(service), reason, message);
+    let Some(step) = step(service, outcome, has_pool, cx.config.clock.now()) else { return Ok(()) };
+    let record_event = |reason, message: &str| cx.normal(service, reason, message);
     match step {
         Step::AddFinalizer => {
             record_event("EnsuringLoadBalancer", "Ensuring load balancer");
             let finalizers = service.finalizers().iter().map(String::as_str).chain([FINALIZER]).collect();
-            set_finalizers(cx, service, finalizers, cache, writes).await?;
+            set_finalizers(cx, service, finalizers).await?;
         }
         Step::SetStatus(status) => {
             let before = service.status.clone().unwrap_or_default();
-            statuses::update(cx, service, &before, &status, cache, writes).await?;
+            statuses::update(cx, service, &before, &status).await?;
             match outcome {
                 None => record_event("DeletingLoadBalancer", "Deleting load balancer"),
-                Some(Err(why)) => cx.recorder.warning(clock, reference(service), why.reason, &*why.message),
+                Some(Err(why)) => cx.warning(service, why.reason, &*why.message),
                 Some(Ok(_)) if ingress_ips(service).next().is_some() => {
                     record_event("UpdatedLoadBalancer", "Updated load balancer with new hosts");
                 }
@@ -302,26 +294,17 @@ async fn advance(
         Step::RemoveFinalizer => {
             let others =
                 service.finalizers().iter().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER).collect();
-            set_finalizers(cx, service, others, cache, writes).await?;
+            set_finalizers(cx, service, others).await?;
             record_event("DeletedLoadBalancer", "Deleted load balancer");
         }
     }
     Ok(())
 }
 
-async fn set_finalizers(
-    cx: &Context,
-    service: &Service,
-    finalizers: Vec<&str>,
-    cache: &Informer<Service>,
-    writes: &mut Writes,
-) -> Result<(), Error> {
-    let api: Api<Service> = Api::namespaced(cx.client.clone(), &service.namespace().unwrap_or_default());
+async fn set_finalizers(cx: &Context, service: &Service, finalizers: Vec<&str>) -> Result<(), Error> {
     let metadata =
         json!({"uid": service.uid(), "resourceVersion": service.resource_version(), "finalizers": finalizers});
-    let patch = Patch::Merge(json!({ "metadata": metadata }));
-    let written = ignore_not_found(api.patch(&service.name_any(), &PatchParams::default(), &patch).await)?;
-    written.iter().for_each(|service| writes.record(cache, service));
+    cx.patch(service, Patch::Merge(json!({ "metadata": metadata }))).await?;
     Ok(())
 }
 

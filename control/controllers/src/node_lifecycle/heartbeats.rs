@@ -34,7 +34,7 @@ impl Heartbeats {
         // A status update is a heartbeat too: a returning node may not have renewed its lease yet.
         nodes.on_change(move |old, new| match new {
             None => old.into_iter().for_each(|node| {
-                handle.lock().remove(&node.name_any());
+                handle.0.lock().remove(&node.name_any());
             }),
             Some(node) if old.is_none_or(|old| last_heartbeat_time(old) != last_heartbeat_time(node)) => {
                 handle.record(&node.name_any());
@@ -46,15 +46,11 @@ impl Heartbeats {
 
     /// Returns the time since a node's last heartbeat.
     pub(super) fn age(&self, node: &str) -> Duration {
-        self.lock().get(node).map_or(Duration::ZERO, Instant::elapsed)
+        self.0.lock().get(node).map_or(Duration::ZERO, Instant::elapsed)
     }
 
     fn record(&self, node: &str) {
-        self.lock().insert(node.to_owned(), Instant::now());
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<String, Instant>> {
-        self.0.lock()
+        self.0.lock().insert(node.to_owned(), Instant::now());
     }
 }
 

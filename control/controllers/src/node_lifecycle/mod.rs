@@ -17,14 +17,14 @@ use std::time::Duration;
 use corten_api::api::coordination::v1::Lease;
 use corten_api::api::core::v1::{Node, Pod};
 use corten_base::Timestamp;
-use corten_client::{Api, Informer, Key, Next, Writes, reference};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 use crate::pods::is_ready;
 use heartbeats::Heartbeats;
 use plan::{Plan, UnknownStatus, plan};
@@ -69,10 +69,8 @@ async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
         let mut zones = caches.zones.lock();
         plan(&node, caches.heartbeats.age(&key.name), silent_for, now, || zones.try_evict(&node, Instant::now()))
     };
-    let mut writes = Writes::default();
-    let result = execute(&cx, &caches, &node, &plan, &mut writes).await;
-    writes.wait_for_caches().await;
-    result?;
+    execute(&cx, &caches, &node, &plan).await?;
+    cx.wait_for_caches().await;
     let mut requeue_after = plan.requeue_after;
     // Only after the taint is in the cache that the scheduler shares, or it would put the replacements there again.
     if let Some(down_for) = plan.down_for.filter(|_| plan.taints.is_none() && plan.mark_unknown.is_none()) {
@@ -81,17 +79,15 @@ async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     Ok(requeue_after.map_or(Next::Wait, |delay| Next::RequeueAfter(delay + Duration::from_millis(100))))
 }
 
-async fn execute(cx: &Context, caches: &Caches, node: &Node, plan: &Plan, writes: &mut Writes) -> Result<(), Error> {
-    let api: Api<Node> = Api::all(cx.client.clone());
+async fn execute(cx: &Context, caches: &Caches, node: &Node, plan: &Plan) -> Result<(), Error> {
     let name = node.name_any();
     if let Some(UnknownStatus { conditions, was_ready }) = &plan.mark_unknown {
         let patch =
             json!({"metadata": {"resourceVersion": node.resource_version()}, "status": {"conditions": conditions}});
-        let patched = api.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-        ignore_not_found(patched)?.iter().for_each(|node| writes.record(&caches.nodes, node));
+        cx.patch_status(node, Patch::Strategic(patch)).await?;
         if *was_ready {
             let message = format!("Node {name} status is now: NodeNotReady");
-            cx.recorder.normal(&cx.config.clock, reference(node), "NodeNotReady", message);
+            cx.normal(node, "NodeNotReady", message);
         }
         // The next reconcile, triggered by this write, sets the taints.
         return Ok(());
@@ -100,27 +96,24 @@ async fn execute(cx: &Context, caches: &Caches, node: &Node, plan: &Plan, writes
         // Others set taints too, so require the cached resourceVersion.
         let metadata = json!({"resourceVersion": node.resource_version()});
         let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"taints": taints}}));
-        let patched = ignore_not_found(api.patch(&name, &PatchParams::default(), &patch).await)?;
-        patched.iter().for_each(|node| writes.record(&caches.nodes, node));
+        cx.patch(node, patch).await?;
     }
     if !plan.heartbeat_expired {
         return Ok(());
     }
     for pod in caches.pods.on_node(&name).iter().filter(|pod| is_ready(pod)) {
-        mark_pod_not_ready(cx, caches, pod, writes).await?;
+        mark_pod_not_ready(cx, pod).await?;
     }
     Ok(())
 }
 
 /// Marks a pod on an unreachable node as not ready, which removes it from Service endpoints.
-async fn mark_pod_not_ready(cx: &Context, caches: &Caches, pod: &Pod, writes: &mut Writes) -> Result<(), Error> {
+async fn mark_pod_not_ready(cx: &Context, pod: &Pod) -> Result<(), Error> {
     let now = cx.config.clock.now();
     let at = Timestamp::from_second(now.as_second()).unwrap_or(now);
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": at});
     let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [condition]}}));
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &pod.namespace().unwrap_or_default());
-    let patched = api.patch_status(&pod.name_any(), &PatchParams::default(), &patch).await;
-    ignore_not_found(patched)?.iter().for_each(|pod| writes.record(&caches.pods, pod));
-    cx.recorder.warning(&cx.config.clock, reference(pod), "NodeNotReady", "Node is not ready");
+    cx.patch_status(pod, patch).await?;
+    cx.warning(pod, "NodeNotReady", "Node is not ready");
     Ok(())
 }

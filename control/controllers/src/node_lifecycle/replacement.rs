@@ -7,7 +7,7 @@ use std::time::Duration;
 use corten_api::api::apps::v1::{Deployment, ReplicaSet};
 use corten_api::api::core::v1::{Node, Pod};
 use corten_api::placement::ReplaceAfter;
-use corten_client::{Api, Informer, Key, reference};
+use corten_client::{Api, Informer, Key};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -70,7 +70,7 @@ impl Replacer {
             }
             let message = format!("Node {} has not responded for {}s", node.name_any(), down_for.as_secs());
             evict(cx, &pod, "NodeUnreachable", &message).await?;
-            cx.recorder.warning(&cx.config.clock, reference(&pod), "Replacing", message);
+            cx.warning(&pod, "Replacing", message);
         }
         Ok(waits.into_iter().min())
     }
@@ -95,7 +95,7 @@ async fn replaceable(cx: &Context, cached: &Pod) -> Result<Option<Pod>, Error> {
     let Some(obstacle) = stateless::obstacle(&pod, set.as_deref(), deployment.as_deref()) else { return Ok(Some(pod)) };
     if matches!(ReplaceAfter::of(&pod.metadata), ReplaceAfter::Delay(_)) {
         let message = format!("The node does not respond, but the pod is not replaced early, because {obstacle}");
-        cx.recorder.warning(&cx.config.clock, reference(&pod), "NotReplaced", message);
+        cx.warning(&pod, "NotReplaced", message);
     }
     Ok(None)
 }

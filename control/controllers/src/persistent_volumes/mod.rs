@@ -12,20 +12,20 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::well_known::SELECTED_NODE_ANNOTATION;
-use corten_client::{Api, Index, Informer, Key, Next, Queue, Writes, reference};
+use corten_client::{Api, Index, Informer, Key, Kind, Next, Queue};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::context::{Context, Error};
-use crate::pods::{claim_names, is_active};
+use crate::pods::{PODS_BY_CLAIM, claim_names, is_active, node_of};
 use accessors::{BIND_COMPLETED, annotation, claim_of, class_of_claim, uid_of, volume_of};
 use matching::{FreeVolumes, SelectedNode, is_free};
 use plan::{ClaimView, Step};
@@ -37,17 +37,16 @@ pub(crate) async fn run(cx: Context) {
         classes: cx.informers.get(),
         nodes: cx.informers.get(),
         free: Arc::default(),
-        users: Arc::default(),
+        pods: cx.informers.get(),
         last_events: Arc::default(),
     };
-    let pods = cx.informers.get::<Pod>();
-    binder.add_event_handlers(&cx.queue, &pods);
+    binder.add_event_handlers(&cx.queue);
     tokio::join!(
         binder.claims.synced(),
         binder.volumes.synced(),
         binder.classes.synced(),
         binder.nodes.synced(),
-        pods.synced()
+        binder.pods.synced()
     );
     cx.run_workers(1, move |cx, key| {
         let binder = binder.clone();
@@ -64,49 +63,9 @@ struct Binder {
     nodes: Informer<Node>,
     free: Arc<Mutex<FreeVolumes>>,
     /// The pods that use each claim.
-    users: Arc<Mutex<ClaimUsers>>,
+    pods: Informer<Pod>,
     /// The last event of each object, to avoid repeating it.
     last_events: Arc<Mutex<HashMap<Key, String>>>,
-}
-
-/// By claim: the pods that use it, and their nodes.
-#[derive(Debug, Default)]
-struct ClaimUsers(HashMap<Key, BTreeMap<String, Option<String>>>);
-
-impl ClaimUsers {
-    /// Records a pod change and returns the affected claims.
-    fn update(&mut self, old: Option<&Pod>, new: Option<&Pod>) -> BTreeSet<Key> {
-        let key = |pod: &Pod, claim: String| Key::new(pod.namespace().unwrap_or_default(), claim);
-        let mut affected = BTreeSet::new();
-        if let Some(pod) = old {
-            for claim in claim_names(pod) {
-                let claim = key(pod, claim);
-                if let Some(pods) = self.0.get_mut(&claim) {
-                    pods.remove(&pod.name_any());
-                    if pods.is_empty() {
-                        self.0.remove(&claim);
-                    }
-                }
-                affected.insert(claim);
-            }
-        }
-        if let Some(pod) = new.filter(|pod| is_active(pod)) {
-            let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).filter(|node| !node.is_empty());
-            for claim in claim_names(pod) {
-                let claim = key(pod, claim);
-                self.0.entry(claim.clone()).or_default().insert(pod.name_any(), node.clone());
-                affected.insert(claim);
-            }
-        }
-        affected
-    }
-
-    /// Returns a claim's unscheduled pods, and the node of a scheduled one.
-    fn lookup(&self, claim: &Key) -> (BTreeSet<String>, Option<String>) {
-        let pods = || self.0.get(claim).into_iter().flatten();
-        let waiting = pods().filter(|(_, node)| node.is_none()).map(|(pod, _)| pod.clone()).collect();
-        (waiting, pods().find_map(|(_, node)| node.clone()))
-    }
 }
 
 /// Volumes by the `NAMESPACE/NAME` of their claim.
@@ -127,7 +86,7 @@ fn key_of(reference: &ObjectReference) -> Key {
 
 impl Binder {
     /// Registers the event handlers that enqueue claims and volumes.
-    fn add_event_handlers(&self, queue: &Queue, pods: &Informer<Pod>) {
+    fn add_event_handlers(&self, queue: &Queue) {
         let (claim_queue, volumes) = (queue.clone(), self.volumes.clone());
         self.claims.on_change(move |old, new| {
             let Some(claim) = new.or(old) else { return };
@@ -159,30 +118,30 @@ impl Binder {
             let affected = [&name, ""].map(|class| claims.indexed_keys(&UNBOUND_BY_CLASS, class));
             affected.into_iter().flatten().for_each(|claim| class_queue.add(claim));
         });
-        let (pod_queue, claims, users) = (queue.clone(), self.claims.clone(), Arc::clone(&self.users));
-        pods.on_change(move |old, new| {
-            let affected = users.lock().update(old, new);
+        let (pod_queue, claims) = (queue.clone(), self.claims.clone());
+        self.pods.on_change(move |old, new| {
+            let pods = old.into_iter().chain(new.filter(|pod| is_active(pod)));
+            let keys = pods.flat_map(|pod| {
+                claim_names(pod).into_iter().map(|name| Key::new(pod.namespace().unwrap_or_default(), name))
+            });
+            let affected: BTreeSet<Key> = keys.collect();
             let unbound = |key: &Key| claims.by_key(key).is_some_and(|claim| is_unbound(&claim));
             affected.into_iter().filter(unbound).for_each(|claim| pod_queue.add(claim));
         });
     }
 
     async fn sync(&self, cx: &Context, key: &Key) -> Result<Next, Error> {
-        let mut writes = Writes::default();
-        let result = if key.namespace.is_empty() {
-            self.sync_volume(cx, key, &mut writes).await
+        if key.namespace.is_empty() {
+            self.sync_volume(cx, key).await?;
         } else {
-            self.sync_claim(cx, key, &mut writes).await
-        };
-        // Even after a failure, the cache must reflect the writes before the next reconcile.
-        writes.wait_for_caches().await;
-        result?;
+            self.sync_claim(cx, key).await?;
+        }
         Ok(Next::Wait)
     }
 
-    async fn sync_claim(&self, cx: &Context, key: &Key, writes: &mut Writes) -> Result<(), Error> {
+    async fn sync_claim(&self, cx: &Context, key: &Key) -> Result<(), Error> {
         let Some(claim) = self.claims.by_key(key) else {
-            self.last_events().remove(key);
+            self.last_events.lock().remove(key);
             return Ok(());
         };
         let selected = annotation(&claim.metadata, SELECTED_NODE_ANNOTATION);
@@ -196,25 +155,27 @@ impl Binder {
         } else {
             self.volume(cx, volume_name).await?.into_iter().collect()
         };
-        let (waiting, used_on) = self.users.lock().lookup(key);
+        let users = if is_unbound(&claim) { self.pods.indexed(&PODS_BY_CLAIM, &key.to_string()) } else { Vec::new() };
+        let users = || users.iter().filter(|pod| is_active(pod));
+        let waiting = users().filter(|pod| node_of(pod).is_none()).map(|pod| pod.name_any()).collect();
         let steps = plan::claim(&ClaimView {
             claim: &claim,
             volumes: &volumes,
             classes: &self.classes.list(),
             selected_node,
             waiting: &waiting,
-            used_on: used_on.as_deref(),
+            used_on: users().find_map(|pod| node_of(pod)),
         });
-        self.record_events(cx, key, &steps, || reference(&*claim));
+        self.record_events(cx, key, &steps, &*claim);
         let metas = [("".to_owned(), &claim.metadata)].into_iter();
         let metas = metas.chain(volumes.iter().map(|volume| (volume.name_any(), &volume.metadata)));
         let versions = metas.map(|(name, meta)| (name, meta.resource_version.clone().unwrap_or_default())).collect();
-        self.execute(cx, Some(&claim), steps, versions, writes).await
+        self.execute(cx, Some(&claim), steps, versions).await
     }
 
-    async fn sync_volume(&self, cx: &Context, key: &Key, writes: &mut Writes) -> Result<(), Error> {
+    async fn sync_volume(&self, cx: &Context, key: &Key) -> Result<(), Error> {
         let Some(volume) = self.volumes.by_key(key) else {
-            self.last_events().remove(key);
+            self.last_events.lock().remove(key);
             return Ok(());
         };
         let claim = match claim_of(&volume) {
@@ -227,9 +188,9 @@ impl Binder {
         {
             cx.queue.add(key_of(reference));
         }
-        self.record_events(cx, key, &steps, || reference(&*volume));
+        self.record_events(cx, key, &steps, &*volume);
         let versions = [(key.name.clone(), volume.resource_version().unwrap_or_default())].into();
-        self.execute(cx, None, steps, versions, writes).await
+        self.execute(cx, None, steps, versions).await
     }
 
     /// Returns a volume. A cache miss is confirmed with the API server.
@@ -256,28 +217,19 @@ impl Binder {
         Ok(api.get_opt(&key.name).await?.map(Arc::new))
     }
 
-    fn last_events(&self) -> MutexGuard<'_, HashMap<Key, String>> {
-        self.last_events.lock()
-    }
-
     /// Records the planned events, skipping a repeat of the previous one.
-    fn record_events(&self, cx: &Context, key: &Key, steps: &[Step], object: impl Fn() -> ObjectReference) {
-        let mut latest = None;
+    fn record_events<K: Kind>(&self, cx: &Context, key: &Key, steps: &[Step], object: &K) {
+        let mut has_events = false;
         for step in steps {
-            let Step::Event { warning, reason, message } = step else { continue };
-            let object = object();
-            let identity = format!("{} {reason} {message}", object.uid.as_deref().unwrap_or_default());
-            let is_repeat =
-                self.last_events().insert(key.clone(), identity.clone()).is_some_and(|before| before == identity);
-            latest = Some(identity);
-            match warning {
-                _ if is_repeat => {}
-                true => cx.recorder.warning(&cx.config.clock, object, reason, message),
-                false => cx.recorder.normal(&cx.config.clock, object, reason, message),
+            let Step::Event(event) = step else { continue };
+            let identity = format!("{} {} {}", object.uid().unwrap_or_default(), event.reason, event.message);
+            if self.last_events.lock().insert(key.clone(), identity.clone()) != Some(identity) {
+                cx.emit(object, event);
             }
+            has_events = true;
         }
-        if latest.is_none() {
-            self.last_events().remove(key);
+        if !has_events {
+            self.last_events.lock().remove(key);
         }
     }
 
@@ -289,7 +241,6 @@ impl Binder {
         claim: Option<&PersistentVolumeClaim>,
         steps: Vec<Step>,
         mut versions: HashMap<String, String>,
-        writes: &mut Writes,
     ) -> Result<(), Error> {
         let volumes: Api<PersistentVolume> = Api::all(cx.client.clone());
         let namespace = claim.and_then(ResourceExt::namespace).unwrap_or_default();
@@ -307,7 +258,7 @@ impl Binder {
                     } else {
                         volumes.patch(&name, &params, &patch).await?
                     };
-                    writes.record(&self.volumes, &written);
+                    cx.record(&written);
                     versions.insert(name, written.resource_version().unwrap_or_default());
                 }
                 Step::Claim { mut patch } | Step::ClaimStatus { mut patch } => {
@@ -318,10 +269,10 @@ impl Binder {
                     } else {
                         claims.patch(&claim, &params, &patch).await?
                     };
-                    writes.record(&self.claims, &written);
+                    cx.record(&written);
                     versions.insert(String::new(), written.resource_version().unwrap_or_default());
                 }
-                Step::Event { .. } | Step::EnqueueClaim => {}
+                Step::Event(_) | Step::EnqueueClaim => {}
             }
         }
         Ok(())

@@ -19,6 +19,7 @@ use super::accessors::{
     uid_of, volume_of, waits_for_consumer,
 };
 use super::matching::{SelectedNode, binding_mismatch, find_best_match};
+use crate::event::Event;
 
 /// Provisioner of classes whose volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
@@ -37,17 +38,17 @@ pub(super) enum Step {
     /// Changes the claim's status.
     ClaimStatus { patch: Value },
     /// Records an event on the claim or volume being reconciled.
-    Event { warning: bool, reason: &'static str, message: String },
+    Event(Event),
     /// Enqueues the volume's claim.
     EnqueueClaim,
 }
 
 fn normal_event(reason: &'static str, message: impl Into<String>) -> Step {
-    Step::Event { warning: false, reason, message: message.into() }
+    Step::Event(Event::normal(reason, message))
 }
 
 fn warning_event(reason: &'static str, message: impl Into<String>) -> Step {
-    Step::Event { warning: true, reason, message: message.into() }
+    Step::Event(Event::warning(reason, message))
 }
 
 /// Observed state for planning a claim.

@@ -67,7 +67,9 @@ fn shown(steps: Vec<Step>) -> String {
         Step::VolumeStatus { name, patch } => format!("volume {name} {}", patch["status"]),
         Step::Claim { patch } => format!("claim {patch}"),
         Step::ClaimStatus { patch } => format!("claim {}", patch["status"]),
-        Step::Event { warning, reason, message } => format!("{}{reason}: {message}", if warning { "!" } else { "" }),
+        Step::Event(crate::event::Event { warning, reason, message }) => {
+            format!("{}{reason}: {message}", if warning { "!" } else { "" })
+        }
         Step::EnqueueClaim => "look".to_owned(),
     };
     steps.into_iter().map(line).collect::<Vec<_>>().join("\n")

@@ -17,9 +17,9 @@ use corten_api::api::storage::v1::StorageClass;
 use corten_api::local_volume::{DRIVER, SOURCE_ATTRIBUTE, SUPPORT_ANNOTATION, attribute};
 use corten_api::replication::{self, Replication};
 use corten_api::well_known::SELECTED_NODE_ANNOTATION;
-use corten_client::{Api, EventCode, Informer, Key, Next, Writes, error_message, reference};
+use corten_client::{Api, EventCode, Informer, Key, Next, error_message, reference};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use crate::context::{Context, Error, ignore_already_exists, ignore_not_found};
@@ -38,10 +38,7 @@ const REPLICATION_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) async fn run(cx: Context) {
     let (claims, volumes) = (cx.informers.get::<PersistentVolumeClaim>(), cx.informers.get::<PersistentVolume>());
     let (classes, nodes) = (cx.informers.get::<StorageClass>(), cx.informers.get::<Node>());
-    let queue = cx.queue.clone();
-    claims.on_change(move |_, new| {
-        new.filter(|claim| needs_provisioning(claim)).into_iter().for_each(|claim| queue.add(Key::from_object(claim)));
-    });
+    cx.enqueue_if(&claims, needs_provisioning);
     let queue = cx.queue.clone();
     volumes.on_change(move |old, new| match new.or(old).filter(|volume| is_provisioned(volume)) {
         Some(volume) if new.is_some() => queue.add(Key::from_object(volume)),
@@ -73,12 +70,7 @@ pub(crate) async fn run(cx: Context) {
     let caches = Caches { claims, volumes, classes, nodes };
     cx.run_workers(2, move |cx, key| {
         let caches = caches.clone();
-        async move {
-            let mut writes = Writes::default();
-            let result = caches.sync(&cx, &key, &mut writes).await;
-            writes.wait_for_caches().await;
-            result
-        }
+        async move { caches.sync(&cx, &key).await }
     })
     .await;
 }
@@ -117,26 +109,21 @@ fn warn(cx: &Context, claim: &PersistentVolumeClaim, reason: &str, code: Option<
 }
 
 impl Caches {
-    async fn sync(&self, cx: &Context, key: &Key, writes: &mut Writes) -> Result<Next, Error> {
+    async fn sync(&self, cx: &Context, key: &Key) -> Result<Next, Error> {
         if key.namespace.is_empty() {
             match self.volumes.by_key(key).filter(|volume| is_provisioned(volume)) {
-                Some(volume) => self.sync_volume(cx, &volume, writes).await,
+                Some(volume) => self.sync_volume(cx, &volume).await,
                 None => Ok(Next::Wait),
             }
         } else {
             match self.claims.by_key(key).filter(|claim| needs_provisioning(claim)) {
-                Some(claim) => self.sync_claim(cx, &claim, writes).await,
+                Some(claim) => self.sync_claim(cx, &claim).await,
                 None => Ok(Next::Wait),
             }
         }
     }
 
-    async fn sync_claim(
-        &self,
-        cx: &Context,
-        claim: &PersistentVolumeClaim,
-        writes: &mut Writes,
-    ) -> Result<Next, Error> {
+    async fn sync_claim(&self, cx: &Context, claim: &PersistentVolumeClaim) -> Result<Next, Error> {
         let class = self.classes.get("", class_of_claim(claim));
         let selected = annotation(&claim.metadata, SELECTED_NODE_ANNOTATION).unwrap_or_default();
         let mut source = None;
@@ -153,7 +140,7 @@ impl Caches {
                     }
                 };
                 if let Some(source) = source.as_ref().filter(|source| source.node != selected) {
-                    return self.select_node(cx, claim, Some(&source.node), writes).await.map(|()| Next::Wait);
+                    return self.select_node(cx, claim, Some(&source.node)).await.map(|()| Next::Wait);
                 }
                 if selected.is_empty() {
                     if !waits_for_consumer(class) {
@@ -186,41 +173,34 @@ impl Caches {
         let api: Api<PersistentVolume> = Api::all(cx.client.clone());
         let created = ignore_already_exists(api.create(&PostParams::default(), &volume).await);
         if let Some(created) = created.inspect_err(|error| warn(cx, claim, &error_message(error), None))? {
-            writes.record(&self.volumes, &created);
+            cx.record(&created);
             let (reason, message) = match corten_api::local_volume::is_image(&created) {
                 true => {
                     ("Provisioning", format!("Waiting for node {selected} to create volume {}", created.name_any()))
                 }
                 false => ("ProvisioningSucceeded", format!("Successfully provisioned volume {}", created.name_any())),
             };
-            cx.recorder.normal(&cx.config.clock, reference(claim), reason, message);
+            cx.normal(claim, reason, message);
         }
         Ok(Next::Wait)
     }
 
     /// Without a node, the scheduler selects one again.
-    async fn select_node(
-        &self,
-        cx: &Context,
-        claim: &PersistentVolumeClaim,
-        node: Option<&str>,
-        writes: &mut Writes,
-    ) -> Result<(), Error> {
+    async fn select_node(&self, cx: &Context, claim: &PersistentVolumeClaim, node: Option<&str>) -> Result<(), Error> {
         let metadata =
             json!({"resourceVersion": claim.resource_version(), "annotations": {SELECTED_NODE_ANNOTATION: node}});
-        let api = Api::<PersistentVolumeClaim>::namespaced(cx.client.clone(), &claim.namespace().unwrap_or_default());
         let patch = Patch::Merge(json!({"metadata": metadata}));
-        writes.record(&self.claims, &api.patch(&claim.name_any(), &PatchParams::default(), &patch).await?);
+        cx.record(&cx.api(claim).patch(&claim.name_any(), &PatchParams::default(), &patch).await?);
         Ok(())
     }
 
-    async fn sync_volume(&self, cx: &Context, volume: &PersistentVolume, writes: &mut Writes) -> Result<Next, Error> {
+    async fn sync_volume(&self, cx: &Context, volume: &PersistentVolume) -> Result<Next, Error> {
         let node = volume.labels().get(NODE_LABEL).cloned().unwrap_or_default();
         let record = Replication::of(volume).unwrap_or_default();
         let node_exists = record.nodes().chain([&*node]).any(|node| self.nodes.get("", node).is_some());
         match volume_action(volume, node_exists, cx.config.clock.now()) {
             VolumeAction::Nothing => {}
-            VolumeAction::Delete => self.delete(cx, volume, writes).await?,
+            VolumeAction::Delete => self.delete(cx, volume).await?,
             VolumeAction::Retry { why, delay } => {
                 let claim = claim_key(volume).and_then(|key| self.claims.by_key(&key));
                 let claim = claim.filter(|claim| volume_of(claim).is_empty());
@@ -230,21 +210,18 @@ impl Caches {
                     return Ok(Next::RequeueAfter(delay));
                 }
                 if let Some(claim) = claim.filter(|_| attribute(volume, SOURCE_ATTRIBUTE).is_none()) {
-                    self.select_node(cx, &claim, None, writes).await?;
+                    self.select_node(cx, &claim, None).await?;
                 }
-                self.delete(cx, volume, writes).await?;
+                self.delete(cx, volume).await?;
             }
             VolumeAction::RemoveFinalizer => remove_finalizer(cx, volume, &node).await?,
         }
         Ok(Next::Wait)
     }
 
-    async fn delete(&self, cx: &Context, volume: &PersistentVolume, writes: &mut Writes) -> Result<(), Error> {
-        let api: Api<PersistentVolume> = Api::all(cx.client.clone());
-        let preconditions = Preconditions { uid: volume.uid(), resource_version: volume.resource_version() };
-        let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        let terminating = ignore_not_found(api.delete(&volume.name_any(), &params).await)?.flatten();
-        terminating.iter().for_each(|volume| writes.record(&self.volumes, volume));
+    async fn delete(&self, cx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
+        let terminating = cx.delete_unchanged(volume, DeleteParams::default()).await?.flatten();
+        terminating.iter().for_each(|volume| cx.record(volume));
         Ok(())
     }
 }

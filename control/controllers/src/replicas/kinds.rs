@@ -4,8 +4,6 @@ use corten_api::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatu
 use corten_api::api::core::v1::{PodTemplateSpec, ReplicationController};
 use corten_api::selector::Labels;
 use corten_client::{Kind, Selecting};
-use kube::Resource;
-use kube::core::NamespaceResourceScope;
 
 /// The desired state of a set.
 pub(crate) struct ReplicaSpec<'a> {
@@ -16,7 +14,7 @@ pub(crate) struct ReplicaSpec<'a> {
 }
 
 /// A kind that maintains a number of identical pods.
-pub(crate) trait Replicated: Kind + Selecting + Resource<Scope = NamespaceResourceScope> {
+pub(crate) trait Replicated: Kind + Selecting {
     /// Whether its status has `terminatingReplicas`.
     const REPORTS_TERMINATING: bool;
 

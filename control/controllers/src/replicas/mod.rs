@@ -18,12 +18,12 @@ use std::sync::Arc;
 use corten_api::api::apps::v1::ReplicaSet;
 use corten_api::api::core::v1::{Pod, ReplicationController};
 use corten_api::well_known::FINISHED_PODS_ANNOTATION;
-use corten_client::{Api, Informer, Key, Next, Writes};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use serde_json::json;
 
-use crate::context::{Context, Error, ignore_not_found, pace};
+use crate::context::{Context, Error, pace};
 use crate::{controller_ref, owners, pod_control, statuses};
 use kinds::Replicated;
 use plan::{Plan, plan};
@@ -59,12 +59,9 @@ async fn sync<K: Replicated>(cx: Context, caches: Arc<Caches<K>>, key: Key) -> R
     let plan = plan(&*set, &pods, &related, cx.config.clock.now());
     let requeue_after = plan.requeue_after;
     let is_scaling = !plan.create.is_empty() || !plan.delete.is_empty();
-    let mut writes = Writes::default();
-    let result = execute(&cx, &*set, plan, &caches, &mut writes).await;
-    // Even after a failure, the cache must reflect the writes before the next reconcile.
-    writes.wait_for_caches().await;
-    result?;
+    execute(&cx, &*set, plan).await?;
     if !is_scaling {
+        cx.wait_for_caches().await;
         pace(pods).await;
     }
     Ok(requeue_after.map_or(Next::Wait, Next::RequeueAfter))
@@ -78,43 +75,28 @@ fn related_sets<K: Replicated>(set: &K, sets: &Informer<K>) -> Vec<String> {
     sets.controlled_by(&namespace, std::slice::from_ref(&owner.uid)).iter().filter_map(|other| other.uid()).collect()
 }
 
-async fn execute<K: Replicated>(
-    cx: &Context,
-    set: &K,
-    plan: Plan,
-    caches: &Caches<K>,
-    writes: &mut Writes,
-) -> Result<(), Error> {
-    let Caches { sets, pods } = caches;
-    controller_ref::adopt_and_release(cx, set, &plan.claims, &[], pods, writes).await?;
+async fn execute<K: Replicated>(cx: &Context, set: &K, plan: Plan) -> Result<(), Error> {
+    controller_ref::adopt_and_release(cx, set, &plan.claims, &[]).await?;
     if let Some(names) = &plan.finished {
         // The new version of the set is reconciled next.
-        return record_finished(cx, set, names, sets, writes).await;
+        return record_finished(cx, set, names).await;
     }
     let now = cx.config.clock.now();
     let (result, reason) = if plan.create.is_empty() {
-        (pod_control::delete(cx, set, &plan.delete, pods, writes).await, "FailedDelete")
+        (pod_control::delete(cx, set, &plan.delete).await, "FailedDelete")
     } else {
-        (pod_control::create(cx, set, plan.create, pods, writes).await, "FailedCreate")
+        (pod_control::create(cx, set, plan.create).await, "FailedCreate")
     };
     let failure = result.as_ref().err().map(|error| (reason, error.to_string()));
     let status = status::with_failure(plan.status, failure, now);
-    let written = statuses::update_if_changed(cx, set, &set.status(), &status, sets, writes).await;
+    let written = statuses::update_if_changed(cx, set, &set.status(), &status).await;
     result.and(written)
 }
 
-async fn record_finished<K: Replicated>(
-    cx: &Context,
-    set: &K,
-    names: &[String],
-    sets: &Informer<K>,
-    writes: &mut Writes,
-) -> Result<(), Error> {
-    let api: Api<K> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
+async fn record_finished<K: Replicated>(cx: &Context, set: &K, names: &[String]) -> Result<(), Error> {
     let annotations = json!({FINISHED_PODS_ANNOTATION: (!names.is_empty()).then(|| names.join(","))});
     let patch =
         Patch::Merge(json!({"metadata": {"resourceVersion": set.resource_version(), "annotations": annotations}}));
-    let patched = ignore_not_found(api.patch(&set.name_any(), &PatchParams::default(), &patch).await)?;
-    patched.iter().for_each(|set| writes.record(sets, set));
+    cx.patch(set, patch).await?;
     Ok(())
 }

@@ -12,14 +12,14 @@ use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, P
 use corten_api::local_volume::{self, attribute};
 use corten_api::replication::{self, ANNOTATION, CONDITION, REBUILD_PARAMETER, Replica, Replication, State};
 use corten_api::well_known::{HOSTNAME_LABEL, MOVING_FROM_ANNOTATION, VOLUME_NODE_LABEL};
-use corten_client::{Api, Index, Informer, Key, Next, Writes, reference};
+use corten_client::{Api, Index, Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 use crate::nodes::is_ready;
 use crate::persistent_volumes::accessors::{claim_of, volume_of};
 use crate::pods::{PODS_BY_CLAIM, claim_names, is_terminal, phase};
@@ -72,12 +72,7 @@ pub(crate) async fn run(cx: Context) {
     // With one worker, the volumes of a pod get their second copies in turn, and so on the same node.
     cx.run_workers(1, move |cx, key| {
         let controller = controller.clone();
-        async move {
-            let mut writes = Writes::default();
-            let result = controller.sync(&cx, &key.name, &mut writes).await;
-            writes.wait_for_caches().await;
-            result
-        }
+        async move { controller.sync(&cx, &key.name).await }
     })
     .await;
 }
@@ -87,14 +82,14 @@ fn node_in_use(pod: &Pod) -> Option<&str> {
 }
 
 impl Controller {
-    async fn sync(&self, cx: &Context, name: &str, writes: &mut Writes) -> Result<Next, Error> {
+    async fn sync(&self, cx: &Context, name: &str) -> Result<Next, Error> {
         let Some(volume) = self.volumes.get("", name) else {
             self.absent.lock().remove(name);
             return Ok(Next::Wait);
         };
         let claim = self.claim(&volume);
         let Some(stored) = Replication::of(&volume).filter(|record| record.nodes().next().is_some()) else {
-            self.report(cx, claim.as_deref(), None, writes).await?;
+            self.report(cx, claim.as_deref(), None).await?;
             return Ok(Next::Wait);
         };
         if volume.annotations().contains_key(MOVING_FROM_ANNOTATION) {
@@ -117,7 +112,7 @@ impl Controller {
         if patch != json!({}) {
             patch["metadata"]["resourceVersion"] = json!(volume.resource_version());
             let api: Api<PersistentVolume> = Api::all(cx.client.clone());
-            writes.record(&self.volumes, &api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await?);
+            cx.record(&api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await?);
             return Ok(Next::Wait);
         }
         let is_misplaced = |pod: &&Arc<Pod>| node_in_use(pod).is_some_and(|node| node != active) && placement.is_some();
@@ -127,7 +122,7 @@ impl Controller {
         }
         let is_up = |node: &str| self.nodes.get("", node).is_some_and(|node| is_ready(&node));
         let (state, message) = plan::describe(&record, is_up, obstacle.as_deref());
-        self.report(cx, claim.as_deref(), Some((state, message)), writes).await?;
+        self.report(cx, claim.as_deref(), Some((state, message))).await?;
         let is_settled = state == State::Replicated && misplaced.is_empty();
         Ok(if is_settled { Next::Wait } else { Next::RequeueAfter(RECHECK_INTERVAL) })
     }
@@ -194,7 +189,6 @@ impl Controller {
         cx: &Context,
         claim: Option<&PersistentVolumeClaim>,
         state: Option<(State, String)>,
-        writes: &mut Writes,
     ) -> Result<(), Error> {
         let Some(claim) = claim else { return Ok(()) };
         let mut conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -212,10 +206,8 @@ impl Controller {
                 json!({"type": CONDITION, "status": status, "reason": state.name(), "message": message, "lastTransitionTime": since})
             },
         );
-        let api = Api::<PersistentVolumeClaim>::namespaced(cx.client.clone(), &claim.namespace().unwrap_or_default());
         let patch = Patch::Strategic(json!({"metadata": {"uid": claim.uid()}, "status": {"conditions": [condition]}}));
-        let written = ignore_not_found(api.patch_status(&claim.name_any(), &PatchParams::default(), &patch).await)?;
-        written.iter().for_each(|claim| writes.record(&self.claims, claim));
+        cx.patch_status(claim, patch).await?;
         Ok(())
     }
 
@@ -243,12 +235,8 @@ async fn evict(cx: &Context, pod: &Pod, record: &Replication, active: &str) -> R
     {
         return Ok(());
     }
-    let preconditions = Some(Preconditions { uid: pod.uid(), resource_version: None });
-    let params =
-        DeleteParams { preconditions, grace_period_seconds: is_fenced.then_some(0), ..DeleteParams::default() };
-    let api = Api::<Pod>::namespaced(cx.client.clone(), &pod.namespace().unwrap_or_default());
-    ignore_not_found(api.delete(&pod.name_any(), &params).await)?;
+    cx.delete(pod, DeleteParams { grace_period_seconds: is_fenced.then_some(0), ..DeleteParams::default() }).await?;
     let message = format!("Deleting the pod, because its replicated volume is in use on node {active}");
-    cx.recorder.warning(&cx.config.clock, reference(pod), "VolumeFailover", message);
+    cx.warning(pod, "VolumeFailover", message);
     Ok(())
 }

@@ -19,8 +19,8 @@ use std::time::Duration;
 use corten_api::api::apps::v1::{ControllerRevision, StatefulSet};
 use corten_api::api::core::v1::{PersistentVolumeClaim, Pod};
 use corten_api::selector::Labels;
-use corten_client::{Api, Index, Informer, Key, Next, Writes, reference};
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use corten_client::{Api, Index, Informer, Key, Next};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
 use serde_json::Value;
@@ -89,43 +89,32 @@ pub(crate) async fn run(cx: Context) {
     cx.run_workers(8, move |cx, key| sync(cx, Arc::clone(&caches), key)).await;
 }
 
+/// Reconciles a StatefulSet and returns the requeue delay.
 async fn sync(cx: Context, caches: Arc<Caches>, key: Key) -> Result<Next, Error> {
     let Some(set) = caches.sets.by_key(&key) else { return Ok(Next::Wait) };
-    let mut writes = Writes::default();
-    let result = reconcile(&cx, &set, &caches, &mut writes).await;
-    writes.wait_for_caches().await;
-    Ok(result?.map_or(Next::Wait, Next::RequeueAfter))
-}
-
-/// Reconciles a StatefulSet and returns the requeue delay.
-async fn reconcile(
-    cx: &Context,
-    set: &StatefulSet,
-    caches: &Caches,
-    writes: &mut Writes,
-) -> Result<Option<Duration>, Error> {
-    let Some(spec) = &set.spec else { return Ok(None) };
-    let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(None) };
+    let (cx, set) = (&cx, &*set);
+    let Some(spec) = &set.spec else { return Ok(Next::Wait) };
+    let Ok(selector) = Labels::from_selector(&spec.selector) else { return Ok(Next::Wait) };
     let all = controller_ref::candidates(&set.metadata, &selector, &caches.pods);
     let has_name = |pod: &Pod| identity::ordinal(set, &pod.name_any()).is_some();
     let pod_claims = Claims::with_filter(&set.metadata, &selector, &all, has_name);
-    controller_ref::adopt_and_release(cx, set, &pod_claims, &[], &caches.pods, writes).await?;
+    controller_ref::adopt_and_release(cx, set, &pod_claims, &[]).await?;
     let mut revision_claims =
         Claims::new(&set.metadata, &selector, &controller_ref::candidates(&set.metadata, &selector, &caches.revisions));
     revision_claims.release.clear();
-    controller_ref::adopt_and_release(cx, set, &revision_claims, &[], &caches.revisions, writes).await?;
+    controller_ref::adopt_and_release(cx, set, &revision_claims, &[]).await?;
     let revisions = history::sorted(revision_claims.owned);
 
     let before = set.status.clone().unwrap_or_default();
-    let history = History { cx, owner: set, label: HASH, cache: &caches.revisions };
+    let history = History { cx, owner: set, label: HASH };
     let mut collisions = before.collision_count;
     let update = match set.metadata.deletion_timestamp {
         // A terminating set creates nothing, including revisions.
         Some(_) => match revisions.last() {
             Some(revision) => Arc::clone(revision),
-            None => return Ok(None),
+            None => return Ok(Next::Wait),
         },
-        None => history.record(&revisions, &spec.template, &mut collisions, writes).await?,
+        None => history.record(&revisions, &spec.template, &mut collisions).await?,
     };
     let current =
         revisions.iter().find(|revision| Some(revision.name_any()) == before.current_revision).unwrap_or(&update);
@@ -152,8 +141,8 @@ async fn reconcile(
     };
     let plan = plan(&view, cx.config.clock.now());
     let (requeue_after, status) = (plan.requeue_after, plan.status.clone());
-    let result = execute(cx, set, plan, caches, writes).await;
-    let written = statuses::update_if_changed(cx, set, &before, &status, &caches.sets, writes).await;
+    let result = execute(cx, set, plan).await;
+    let written = statuses::update_if_changed(cx, set, &before, &status).await;
     result.and(written)?;
     if set.metadata.deletion_timestamp.is_none() {
         let mut live = history::referenced_by(view.pods.values().map(|pod| &pod.metadata));
@@ -162,7 +151,7 @@ async fn reconcile(
         let is_live = |revision: &ControllerRevision| live.contains(&*revision.name_any());
         history.delete(history::revisions_to_prune(&revisions, spec.revision_history_limit, is_live)).await?;
     }
-    Ok(requeue_after)
+    Ok(requeue_after.map_or(Next::Wait, Next::RequeueAfter))
 }
 
 /// Returns the remaining backoff of each terminal pod, by UID.
@@ -191,37 +180,25 @@ fn claims_of(
     all.map(|claim| (claim.name_any(), claim)).collect()
 }
 
-async fn execute(
-    cx: &Context,
-    set: &StatefulSet,
-    plan: Plan,
-    caches: &Caches,
-    writes: &mut Writes,
-) -> Result<(), Error> {
-    patch_all(cx, set, plan.claim_patches, &caches.claims, writes).await?;
-    patch_all(cx, set, plan.label_patches, &caches.pods, writes).await?;
-    let (blocked, failure) = create_claims(cx, set, plan.claims, &caches.claims, writes).await;
+async fn execute(cx: &Context, set: &StatefulSet, plan: Plan) -> Result<(), Error> {
+    patch_all::<PersistentVolumeClaim>(cx, set, plan.claim_patches).await?;
+    patch_all::<Pod>(cx, set, plan.label_patches).await?;
+    let (blocked, failure) = create_claims(cx, set, plan.claims).await;
     let pods = plan.create.into_iter().filter(|pod| !blocked.contains(&pod.name_any())).collect();
-    let created = create_pods(cx, set, pods, &caches.pods, writes).await;
-    let deleted = delete_pods(cx, set, plan.delete, &caches.pods, writes).await;
+    let created = create_pods(cx, set, pods).await;
+    let deleted = delete_pods(cx, set, plan.delete).await;
     failure.map_or(Ok(()), Err).and(created).and(deleted)
 }
 
 /// Applies strategic merge patches, ignoring `NotFound`.
-async fn patch_all<K>(
-    cx: &Context,
-    set: &StatefulSet,
-    patches: Vec<(String, Value)>,
-    cache: &Informer<K>,
-    writes: &mut Writes,
-) -> Result<(), Error>
+async fn patch_all<K>(cx: &Context, set: &StatefulSet, patches: Vec<(String, Value)>) -> Result<(), Error>
 where
     K: corten_client::Kind + Resource<Scope = NamespaceResourceScope>,
 {
     let api: Api<K> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
     for (name, patch) in patches {
         let patched = api.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-        ignore_not_found(patched)?.iter().for_each(|object| writes.record(cache, object));
+        ignore_not_found(patched)?.iter().for_each(|object| cx.record(object));
     }
     Ok(())
 }
@@ -231,25 +208,23 @@ async fn create_claims(
     cx: &Context,
     set: &StatefulSet,
     claims: Vec<(String, PersistentVolumeClaim)>,
-    cache: &Informer<PersistentVolumeClaim>,
-    writes: &mut Writes,
 ) -> (BTreeSet<String>, Option<Error>) {
     let api: Api<PersistentVolumeClaim> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
-    let (clock, name) = (&cx.config.clock, set.name_any());
+    let name = set.name_any();
     let (mut blocked, mut failure) = (BTreeSet::new(), None);
     for (pod, claim) in claims {
         match ignore_already_exists(api.create(&PostParams::default(), &claim).await) {
             Ok(None) => {}
             Ok(Some(created)) => {
-                writes.record(cache, &created);
+                cx.record(&created);
                 let message = format!("create Claim {} Pod {pod} in StatefulSet {name} success", created.name_any());
-                cx.recorder.normal(clock, reference(set), "SuccessfulCreate", message);
+                cx.normal(set, "SuccessfulCreate", message);
             }
             Err(error) if is_namespace_terminating(&error) => drop(blocked.insert(pod)),
             Err(error) => {
                 let (error, claim) = (Error::from(error), claim.name_any());
                 let message = format!("create Claim {claim} for Pod {pod} in StatefulSet {name} failed error: {error}");
-                cx.recorder.warning(clock, reference(set), "FailedCreate", message);
+                cx.warning(set, "FailedCreate", message);
                 blocked.insert(pod);
                 failure = Some(error);
             }
@@ -259,18 +234,12 @@ async fn create_claims(
 }
 
 /// Creates pods with slow start, stopping after the first batch with a failure.
-async fn create_pods(
-    cx: &Context,
-    set: &StatefulSet,
-    pods: Vec<Pod>,
-    cache: &Informer<Pod>,
-    writes: &mut Writes,
-) -> Result<(), Error> {
+async fn create_pods(cx: &Context, set: &StatefulSet, pods: Vec<Pod>) -> Result<(), Error> {
     if pods.is_empty() || !controller_ref::is_owner_live(cx, set).await? {
         return Ok(());
     }
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
-    let (clock, name) = (&cx.config.clock, set.name_any());
+    let name = set.name_any();
     let (mut remaining, mut size) = (&*pods, 1);
     while !remaining.is_empty() {
         let (batch, rest) = remaining.split_at(size.min(remaining.len()));
@@ -278,15 +247,15 @@ async fn create_pods(
         for (pod, result) in batch.iter().zip(pod_control::create_batch(&api, batch.iter().cloned()).await) {
             match result {
                 Ok(pod) => {
-                    writes.record(cache, &pod);
+                    cx.record(&pod);
                     let message = format!("create Pod {} in StatefulSet {name} successful", pod.name_any());
-                    cx.recorder.normal(clock, reference(set), "SuccessfulCreate", message);
+                    cx.normal(set, "SuccessfulCreate", message);
                 }
                 Err(error) if is_namespace_terminating(&error) => return Ok(()),
                 Err(error) => {
                     let (error, pod) = (Error::from(error), pod.name_any());
                     let message = format!("create Pod {pod} in StatefulSet {name} failed error: {error}");
-                    cx.recorder.warning(clock, reference(set), "FailedCreate", message);
+                    cx.warning(set, "FailedCreate", message);
                     failure = Some(error);
                 }
             }
@@ -299,43 +268,33 @@ async fn create_pods(
     Ok(())
 }
 
-async fn delete_pods(
-    cx: &Context,
-    set: &StatefulSet,
-    pods: Vec<(Arc<Pod>, DeletionReason)>,
-    cache: &Informer<Pod>,
-    writes: &mut Writes,
-) -> Result<(), Error> {
-    let namespace = set.namespace().unwrap_or_default();
-    let api: Api<Pod> = Api::namespaced(cx.client.clone(), &namespace);
-    let (clock, set_name) = (&cx.config.clock, set.name_any());
+async fn delete_pods(cx: &Context, set: &StatefulSet, pods: Vec<(Arc<Pod>, DeletionReason)>) -> Result<(), Error> {
+    let (namespace, set_name) = (set.namespace().unwrap_or_default(), set.name_any());
     for (pod, reason) in pods {
         let name = pod.name_any();
         let subject = format!("StatefulSet {namespace}/{set_name} is recreating");
         match reason {
             DeletionReason::Failed => {
                 let message = format!("{subject} failed Pod {name}");
-                cx.recorder.warning(clock, reference(set), "RecreatingFailedPod", message);
+                cx.warning(set, "RecreatingFailedPod", message);
             }
             DeletionReason::Ended => {
                 let message = format!("{subject} terminated Pod {name}");
-                cx.recorder.normal(clock, reference(set), "RecreatingTerminatedPod", message);
+                cx.normal(set, "RecreatingTerminatedPod", message);
             }
             DeletionReason::Scaled | DeletionReason::Outdated => {}
         }
-        let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
-        let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        match ignore_not_found(api.delete(&name, &params).await) {
+        match cx.delete(&*pod, DeleteParams::default()).await {
             Ok(None) => {}
             Ok(Some(terminating)) => {
-                terminating.iter().for_each(|pod| writes.record(cache, pod));
+                terminating.iter().for_each(|pod| cx.record(pod));
                 let message = format!("delete Pod {name} in StatefulSet {set_name} successful");
-                cx.recorder.normal(clock, reference(set), "SuccessfulDelete", message);
+                cx.normal(set, "SuccessfulDelete", message);
             }
             Err(error) => {
                 let error = Error::from(error);
                 let message = format!("delete Pod {name} in StatefulSet {set_name} failed error: {error}");
-                cx.recorder.warning(clock, reference(set), "FailedDelete", message);
+                cx.warning(set, "FailedDelete", message);
                 return Err(error);
             }
         }

@@ -23,7 +23,7 @@ use corten_api::json::text;
 use corten_api::local_volume::{self, REQUESTS_ANNOTATION, Report, SCHEDULE_ANNOTATION};
 use corten_api::well_known::VOLUME_NODE_LABEL;
 use corten_base::Backoff;
-use corten_client::{Api, Informer, Key, Writes, definition_states, partial_events, reference};
+use corten_client::{Api, Informer, Key, definition_states, partial_events};
 use futures::FutureExt;
 use futures::stream::{BoxStream, SelectAll, StreamExt};
 use kube::ResourceExt;
@@ -184,7 +184,7 @@ impl Controller<'_> {
         let plan = plan::plan(&view);
         let View { claims, volumes: by_name, .. } = view;
         for (key, why) in plan.warnings.iter().filter(|(key, why)| self.warnings.get(key) != Some(why)) {
-            self.cx.recorder.warning(&self.cx.config.clock, reference(&*claims[key]), "SnapshotFailed", why.clone());
+            self.cx.warning(&*claims[key], "SnapshotFailed", why.clone());
         }
         self.warnings = plan.warnings;
         if !is_synced {
@@ -192,15 +192,14 @@ impl Controller<'_> {
         }
         // One object that is refused must not hold up the others.
         let mut failure = None;
-        let mut writes = Writes::default();
         for (name, requests) in &plan.requests {
             let written = self.request(&by_name[name], requests).await;
-            failure = failure.or(unexpected(written.map(|volume| writes.record(&self.volumes, &volume))));
+            failure = failure.or(unexpected(written.map(|volume| self.cx.record(&volume))));
         }
         for write in &plan.writes {
             failure = failure.or(unexpected(self.send(write).await));
         }
-        writes.wait_for_caches().await;
+        self.cx.wait_for_caches().await;
         let read = claims.len() + by_name.len() + self.cache.objects.len();
         drop((claims, by_name, volumes));
         pace(vec![(); read]).await;
