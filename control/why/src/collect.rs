@@ -9,8 +9,7 @@ use corten_api::status::Status;
 use corten_client::{Client, Resource};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
-use http::Method;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use jiff::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -20,7 +19,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::log::{Log, LogTail};
+use crate::log::{Log, LogTail, PodOnNode};
 use crate::object::{Decoder, Event, Page};
 use crate::report::Report;
 use crate::snapshot::{Data, Failure, Listing, Need, Snapshot, View};
@@ -122,8 +121,9 @@ fn finish(report: Option<Report>, gaps: &BTreeSet<Need>, snapshot: &Snapshot) ->
             }
             Need::Events { namespace, .. } => ("events", namespace),
             Need::Named { resource, .. } => (snapshot.resources[*resource].plural.as_str(), &cluster),
-            Need::Sockets { namespace, .. } | Need::DataDirectories { namespace, .. } => ("pods/log", namespace),
-            Need::Log(log) => ("pods/log", &log.namespace),
+            Need::Sockets(pod) | Need::DataDirectories(pod) | Need::Log(Log { pod, .. }) => {
+                ("pods/log", &pod.namespace)
+            }
         };
         let reason = if failure.code == 403 { "forbidden" } else { &failure.message };
         lines.entry((namespace, reason)).or_default().insert(what);
@@ -174,16 +174,12 @@ impl Reader {
                 self.list(&self.resources[*resource], namespace, &format!("labelSelector={}", encode(selector))).await
             }
             Need::Named { resource, name } => {
-                self.list(&self.resources[*resource], "", &format!("fieldSelector=metadata.name%3D{}", encode(name)))
-                    .await
+                let query = format!("fieldSelector=metadata.name%3D{}", encode(name));
+                self.list(&self.resources[*resource], "", &query).await
             }
             Need::Events { namespace, selector } => self.events(namespace, selector).await,
-            Need::Sockets { namespace, pod, node } => {
-                self.inspect("sockets", namespace, pod, node).await.map(Data::Sockets)
-            }
-            Need::DataDirectories { namespace, pod, node } => {
-                self.inspect("dataDirectories", namespace, pod, node).await.map(Data::Directories)
-            }
+            Need::Sockets(pod) => self.inspect("sockets", pod).await.map(Data::Sockets),
+            Need::DataDirectories(pod) => self.inspect("dataDirectories", pod).await.map(Data::Directories),
             Need::Log(log) => self.log(log).await,
         }
     }
@@ -195,7 +191,7 @@ impl Reader {
         }
         let uri = format!("{}/{}", path(resource, namespace), encode(name));
         let accept = if has_data(resource) && !self.is_targeted { METADATA } else { JSON };
-        let body = self.request(Method::GET, &uri, accept).await?;
+        let body = self.request(&uri, accept).await?;
         let mut decoder = Decoder::new(Arc::clone(resource), self.now, self.is_targeted);
         decoder.one(&body).map_err(failure)?;
         self.charge(decoder.bytes)?;
@@ -236,15 +232,13 @@ impl Reader {
     }
 
     async fn log(&self, log: &Log) -> Result<Data, Failure> {
-        let Log { namespace, pod, container, previous, since_seconds, node } = log;
+        let Log { pod, container, previous, since_seconds } = log;
         let since = since_seconds.map(|seconds| format!("&sinceSeconds={seconds}")).unwrap_or_default();
-        let uri = format!(
-            "/api/v1/namespaces/{}/pods/{}/log?container={}&previous={previous}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}{since}",
-            encode(namespace),
-            encode(pod),
-            encode(container),
+        let query = format!(
+            "container={}&previous={previous}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}{since}",
+            encode(container)
         );
-        let text = match self.request_of_node(node, &uri).await {
+        let text = match self.request_of_node(pod, &query).await {
             // The container has no log, or has restarted since its status was read.
             Err(Failure { code: 400 | 404, .. }) => String::new(),
             result => result?,
@@ -253,10 +247,12 @@ impl Reader {
         self.charge(tail.bytes()).map(|()| Data::Log(tail))
     }
 
-    /// Makes a request that a node serves. A node that does not respond is not asked again.
-    async fn request_of_node(&self, node: &str, uri: &str) -> Result<String, Failure> {
+    /// Requests the `log` subresource, which the pod's node serves. A node that does not respond is not asked again.
+    async fn request_of_node(&self, pod: &PodOnNode, query: &str) -> Result<String, Failure> {
+        let PodOnNode { namespace, name, node } = pod;
+        let uri = format!("/api/v1/namespaces/{}/pods/{}/log?{query}", encode(namespace), encode(name));
         if !self.silent_nodes.lock().await.contains(node) {
-            if let Ok(response) = timeout(NODE_TIMEOUT, self.request(Method::GET, uri, "*/*")).await {
+            if let Ok(response) = timeout(NODE_TIMEOUT, self.request(&uri, "*/*")).await {
                 return response;
             }
             self.silent_nodes.lock().await.insert(node.to_owned());
@@ -264,17 +260,10 @@ impl Reader {
         Err(failure(format!("node {node} did not respond")))
     }
 
-    async fn inspect<T: DeserializeOwned>(
-        &self,
-        aspect: &str,
-        namespace: &str,
-        pod: &str,
-        node: &str,
-    ) -> Result<T, Failure> {
-        let uri = format!("/api/v1/namespaces/{}/pods/{}/log?{aspect}=true", encode(namespace), encode(pod));
-        let response = self.request_of_node(node, &uri).await;
+    async fn inspect<T: DeserializeOwned>(&self, aspect: &str, pod: &PodOnNode) -> Result<T, Failure> {
+        let response = self.request_of_node(pod, &format!("{aspect}=true")).await;
         let body = response.map_err(|error| match error.code {
-            404 => failure(format!("node {node} no longer has a pod, or is too old to list its {aspect}")),
+            404 => failure(format!("node {} no longer has a pod, or is too old to list its {aspect}", pod.node)),
             _ => error,
         })?;
         self.charge(4 * body.len())?;
@@ -291,7 +280,7 @@ impl Reader {
         let (mut next, mut limit) = (Some(String::new()), PAGE_SIZE);
         while let Some(token) = &next {
             let uri = format!("{uri}&limit={limit}&continue={}", encode(token));
-            match self.request(Method::GET, &uri, accept).await {
+            match self.request(&uri, accept).await {
                 Err(Failure { code: TOO_LARGE, .. }) if limit > 1 => limit = limit.div_ceil(5),
                 page => next = decode(&page?)?,
             }
@@ -301,24 +290,20 @@ impl Reader {
         Ok(())
     }
 
-    async fn request(&self, method: Method, uri: &str, accept: &str) -> Result<String, Failure> {
-        let request = http::Request::builder().method(method).uri(uri).header(http::header::ACCEPT, accept);
+    async fn request(&self, uri: &str, accept: &str) -> Result<String, Failure> {
+        let request = http::Request::get(uri).header(http::header::ACCEPT, accept);
         let request = request.body(kube::client::Body::empty()).map_err(failure)?;
         let response = self.client.send(request).await.map_err(failure)?;
         let code = response.status();
-        let mut frames = response.into_body();
-        let mut body = Vec::new();
-        while let Some(frame) = frames.frame().await {
-            body.extend_from_slice(&frame.map_err(failure)?.into_data().unwrap_or_default());
-            if body.len() > MAX_RESPONSE_BYTES {
-                return Err(Failure {
-                    code: TOO_LARGE,
-                    message: format!("a response exceeds {} MiB", MAX_RESPONSE_BYTES >> 20),
-                });
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
+            match error.is::<LengthLimitError>() {
+                true => {
+                    Failure { code: TOO_LARGE, message: format!("a response exceeds {} MiB", MAX_RESPONSE_BYTES >> 20) }
+                }
+                false => failure(error),
             }
-        }
-        let body = String::from_utf8(body);
-        let body = body.unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
+        })?;
+        let body = String::from_utf8_lossy_owned(body.to_bytes().into());
         if code.is_success() {
             return Ok(body);
         }

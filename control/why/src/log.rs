@@ -98,17 +98,23 @@ const ROUTINE: [&str; 20] = [
 const MIN_SERIES: usize = 3;
 const MAX_GAP: usize = 5;
 
+/// A pod, and the node that serves requests about it.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PodOnNode {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) node: String,
+}
+
 /// A request for the end of a container's log.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Log {
-    pub(crate) namespace: String,
-    pub(crate) pod: String,
+    pub(crate) pod: PodOnNode,
     /// Empty for the only or the default one.
     pub(crate) container: String,
     pub(crate) previous: bool,
     /// The greatest age of its lines.
     pub(crate) since_seconds: Option<u32>,
-    pub(crate) node: String,
 }
 
 /// The end of a log.
@@ -161,12 +167,8 @@ impl LogTail {
                 && !has_any(&line, &MILD)
         };
         // Lines that `messages` skips as harmless show here that the program has gone on.
-        let lines = self
-            .lines
-            .iter()
-            .rev()
-            .filter(|line| !line.starts_with([' ', '\t']) && line.contains(char::is_alphanumeric));
-        let ranks = lines.map(|line| line.to_ascii_lowercase()).enumerate();
+        let is_message = |line: &&String| !line.starts_with([' ', '\t']) && line.contains(char::is_alphanumeric);
+        let ranks = self.lines.iter().rev().filter(is_message).map(|line| line.to_ascii_lowercase()).enumerate();
         let errors = ranks.filter(|(_, line)| is_error(line) && !has_any(line, &NOISE)).map(|(rank, _)| rank);
         match Vec::from_iter(errors.take(MIN_SERIES))[..] {
             [0, ..] => true,

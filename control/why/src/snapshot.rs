@@ -9,7 +9,7 @@ use corten_client::Resource;
 use jiff::Timestamp;
 
 use crate::facts::Facts;
-use crate::log::{Log, LogTail};
+use crate::log::{Log, LogTail, PodOnNode};
 use crate::object::{Event, LabelMap, Object, Sockets};
 
 /// The API group and the kind.
@@ -24,21 +24,20 @@ pub(crate) enum Need {
     List { resource: usize, namespace: String, selector: String },
     Named { resource: usize, name: String },
     Events { namespace: String, selector: String },
-    Sockets { namespace: String, pod: String, node: String },
-    DataDirectories { namespace: String, pod: String, node: String },
+    Sockets(PodOnNode),
+    DataDirectories(PodOnNode),
     Log(Log),
+}
+
+impl PodOnNode {
+    fn of(pod: &Object) -> Self {
+        Self { namespace: pod.namespace.clone(), name: pod.name.clone(), node: pod.pod.node.clone() }
+    }
 }
 
 impl Log {
     pub(crate) fn new(pod: &Object, container: &str, previous: bool) -> Self {
-        Self {
-            namespace: pod.namespace.clone(),
-            pod: pod.name.clone(),
-            container: container.to_owned(),
-            previous,
-            since_seconds: None,
-            node: pod.pod.node.clone(),
-        }
+        Self { pod: PodOnNode::of(pod), container: container.to_owned(), previous, since_seconds: None }
     }
 }
 
@@ -279,18 +278,12 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn sockets(&self, pod: &Object) -> Option<&'a Sockets> {
-        let need =
-            Need::Sockets { namespace: pod.namespace.clone(), pod: pod.name.clone(), node: pod.pod.node.clone() };
-        if let Data::Sockets(sockets) = self.read(need)? { Some(sockets) } else { None }
+        if let Data::Sockets(sockets) = self.read(Need::Sockets(PodOnNode::of(pod)))? { Some(sockets) } else { None }
     }
 
     /// Returns a directory outside its volumes to which a container has written data.
     pub(crate) fn data_directory(&self, pod: &Object, container: &str) -> Option<&'a String> {
-        let need = Need::DataDirectories {
-            namespace: pod.namespace.clone(),
-            pod: pod.name.clone(),
-            node: pod.pod.node.clone(),
-        };
+        let need = Need::DataDirectories(PodOnNode::of(pod));
         if let Data::Directories(all) = self.read(need)? { all.get(container) } else { None }
     }
 

@@ -3,13 +3,15 @@
 use corten_admin_api::problem;
 use corten_api::Typed;
 use corten_api::api::autoscaling::v2::HorizontalPodAutoscaler;
-use corten_api::api::{core, discovery, networking, policy, rbac, storage};
+use corten_api::api::discovery::v1::EndpointSlice;
+use corten_api::api::storage::v1::StorageClass;
+use corten_api::api::{core, networking, policy};
 use corten_api::well_known::{ALL_PORTS_ANNOTATION, FINISHED_PODS_ANNOTATION};
 use serde::Deserialize;
 use serde_json::Result;
 
 use super::LabelMap;
-use super::kinds::{Binding, Body, Ingress, Node, Parts, PodMetrics, RouteSpec, RouteStatus, Service};
+use super::kinds::{Binding, Body, Ingress, Node, Parts, PodMetrics, Role, RouteSpec, RouteStatus, Service};
 use super::workloads::Workload;
 use crate::optional::OrEmpty;
 
@@ -91,41 +93,23 @@ pub(super) fn decode(kind: (&str, &str), json: &Json<'_>, is_targeted: bool) -> 
             Box::new(Parts::<RouteSpec, RouteStatus> { spec: part(json.spec)?, status: part(json.status)? })
         }
         _ => {
+            // These kinds have their fields at the top level.
             length = whole.len().saturating_sub(json.annotations.len());
-            let Some(body) = without_spec(kind, whole)? else { return Ok(None) };
-            body
+            let metadata = Default::default();
+            match kind {
+                ("rbac.authorization.k8s.io", "Role" | "ClusterRole") => Box::new(part::<Role>(json.whole)?),
+                ("rbac.authorization.k8s.io", _) => Box::new(part::<Binding>(json.whole)?),
+                ("storage.k8s.io", "StorageClass") => Box::new(StorageClass { metadata, ..Typed::from_json(whole)? }),
+                ("discovery.k8s.io", "EndpointSlice") => {
+                    Box::new(EndpointSlice { metadata, ..Typed::from_json(whole)? })
+                }
+                ("metrics.k8s.io", "PodMetrics") => Box::new(part::<PodMetrics>(json.whole)?),
+                _ => return Ok(None),
+            }
         }
     };
     let bytes = size_of_val(&*body).max(length * EXPANSION);
     Ok(Some((body, bytes)))
-}
-
-/// Decodes the kinds whose fields are at the top level.
-fn without_spec(kind: (&str, &str), json: &[u8]) -> Result<Option<Body>> {
-    use rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
-
-    let binding = |role_ref, subjects: Option<_>| Binding { role_ref, subjects: subjects.unwrap_or_default() };
-    let metadata = Default::default();
-    Ok(Some(match kind {
-        ("rbac.authorization.k8s.io", "Role") => Box::new(Role::from_json(json)?.rules.unwrap_or_default()),
-        ("rbac.authorization.k8s.io", "ClusterRole") => {
-            Box::new(ClusterRole::from_json(json)?.rules.unwrap_or_default())
-        }
-        ("rbac.authorization.k8s.io", "RoleBinding") => {
-            Box::new(RoleBinding::from_json(json).map(|whole| binding(whole.role_ref, whole.subjects))?)
-        }
-        ("rbac.authorization.k8s.io", "ClusterRoleBinding") => {
-            Box::new(ClusterRoleBinding::from_json(json).map(|whole| binding(whole.role_ref, whole.subjects))?)
-        }
-        ("storage.k8s.io", "StorageClass") => {
-            Box::new(storage::v1::StorageClass { metadata, ..Typed::from_json(json)? })
-        }
-        ("discovery.k8s.io", "EndpointSlice") => {
-            Box::new(discovery::v1::EndpointSlice { metadata, ..Typed::from_json(json)? })
-        }
-        ("metrics.k8s.io", "PodMetrics") => Box::new(serde_json::from_slice::<PodMetrics>(json)?),
-        _ => return Ok(None),
-    }))
 }
 
 fn pod(pod: core::v1::Pod) -> Parts<core::v1::PodSpec, core::v1::PodStatus> {

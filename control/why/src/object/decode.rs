@@ -92,16 +92,8 @@ pub(crate) struct Decoder {
 impl Decoder {
     pub(crate) fn new(resource: Arc<Resource>, now: Timestamp, keeps_healthy: bool) -> Self {
         let (labels, owners, samples) = Default::default();
-        Self {
-            resource,
-            now,
-            labels,
-            owners,
-            samples,
-            healthy_samples: keeps_healthy.then(HashSet::new),
-            objects: Vec::new(),
-            bytes: 0,
-        }
+        let healthy_samples = keeps_healthy.then(HashSet::new);
+        Self { resource, now, labels, owners, samples, healthy_samples, objects: Vec::new(), bytes: 0 }
     }
 
     /// Adds the objects of a page. Returns the token of the next page, if there is one.

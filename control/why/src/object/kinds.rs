@@ -45,7 +45,7 @@ accessors! {
     as_node: Node,
     as_pod: Parts<core::PodSpec, core::PodStatus>,
     as_policy: NetworkPolicySpec,
-    as_role: Vec<PolicyRule>,
+    as_role: Role,
     as_route: Parts<RouteSpec, RouteStatus>,
     as_service: Service,
     as_slice: EndpointSlice,
@@ -58,6 +58,12 @@ impl Object {
     pub(crate) fn phase(&self) -> &str {
         let phases = [&self.as_pod().status.phase, &self.as_claim().status.phase, &self.as_volume().status.phase];
         phases.into_iter().find_map(Option::as_deref).unwrap_or_default()
+    }
+
+    /// Returns the storage class of a claim or a volume.
+    pub(crate) fn storage_class(&self) -> &str {
+        let of_claim = self.as_claim().spec.storage_class_name.as_deref();
+        of_claim.unwrap_or(self.as_volume().spec.storage_class_name.or_empty())
     }
 
     pub(crate) fn uses_host_network(&self) -> bool {
@@ -92,6 +98,10 @@ pub(crate) struct Service {
 }
 
 impl Service {
+    pub(crate) fn is_type(&self, name: &str) -> bool {
+        self.spec.type_.or_empty() == name
+    }
+
     pub(crate) fn cluster_ip(&self) -> &str {
         self.spec.cluster_ip.or_empty()
     }
@@ -125,25 +135,25 @@ impl Ingress {
 }
 
 /// A RoleBinding or ClusterRoleBinding.
-#[derive(Default)]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct Binding {
     pub(crate) role_ref: RoleRef,
-    pub(crate) subjects: Vec<Subject>,
+    pub(crate) subjects: Option<Vec<Subject>>,
+}
+
+/// A Role or ClusterRole.
+#[derive(Default, Deserialize)]
+pub(crate) struct Role {
+    pub(crate) rules: Option<Vec<PolicyRule>>,
 }
 
 #[derive(Default)]
 pub(crate) struct Node {
-    pub(crate) spec: NodeSpec,
+    pub(crate) spec: core::NodeSpec,
     pub(crate) status: NodeStatus,
     /// The problems of its host, unless it runs an earlier release.
     pub(crate) problems: Option<Vec<Problem>>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct NodeSpec {
-    pub(crate) unschedulable: bool,
-    pub(crate) taints: Option<Vec<core::Taint>>,
 }
 
 /// The Kubernetes type would decode the long list of images.

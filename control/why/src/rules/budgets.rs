@@ -1,7 +1,7 @@
 //! PodDisruptionBudgets. One that allows no eviction may be intended, so lists do not include them.
 
 use super::finding::Diagnosis;
-use super::text::{self, kubectl};
+use super::text::{self};
 use super::{Context, SETTLE_SECONDS, conditions};
 use crate::object::Object;
 use crate::report::{Cause, Finding, Source};
@@ -18,7 +18,6 @@ pub(super) fn examine(cx: &Context<'_>, budget: &Object) -> Diagnosis {
     if status.observed_generation.unwrap_or(0) < budget.generation || cx.since(budget.created) < SETTLE_SECONDS {
         return Diagnosis::progressing();
     }
-    let edit = kubectl(budget, format!("edit {}", text::name(budget)));
     let expected = status.expected_pods.unwrap_or(0);
     let desired = status.desired_healthy.unwrap_or(0);
     let blocked = |reason: &str| {
@@ -30,10 +29,9 @@ pub(super) fn examine(cx: &Context<'_>, budget: &Object) -> Diagnosis {
     let finding = match expected {
         0 => Finding::new(Cause::NoMatchingPods, budget, "The budget's selector matches no pod of a workload.")
             .with(Source::Spec, format!("selector: {}", text::json(&budget.as_budget().spec.selector)))
-            .next(format!("Correct the selector: {edit}.")),
-        _ if desired >= expected => {
-            blocked("it requires all of its pods").next(format!("Add replicas, or use maxUnavailable: 1: {edit}."))
-        }
+            .next(text::edit_object(budget, "Correct the selector")),
+        _ if desired >= expected => blocked("it requires all of its pods")
+            .next(text::edit_object(budget, "Add replicas, or use maxUnavailable: 1")),
         _ => blocked("too few of its pods are ready")
             .next(format!("See why with `corten why -n {}`.", text::word(&budget.namespace))),
     };

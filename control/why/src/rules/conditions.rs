@@ -1,7 +1,7 @@
 //! Custom resources and other kinds without a rule of their own: what they own, and their conventional conditions.
 
 use super::finding::Diagnosis;
-use super::text::{self, kubectl};
+use super::text::{self};
 use super::{Context, JOB, STUCK_SECONDS, scope};
 use crate::object::{Condition, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};
@@ -47,11 +47,9 @@ pub(super) fn examine<'a>(cx: &Context<'a>, object: &'a Object) -> Diagnosis {
 
 /// Reports a bad condition as it is.
 pub(super) fn finding(object: &Object, condition: &Condition) -> Finding {
-    let reason =
-        Some(condition.reason.as_str()).filter(|reason| !reason.is_empty()).map(|reason| format!(": {reason}"));
-    let summary = format!("Condition {} is {}{}.", condition.type_, condition.status, reason.unwrap_or_default());
-    let describe = kubectl(object, format!("describe {}", text::name(object)));
+    let reason = if condition.reason.is_empty() { String::new() } else { format!(": {}", condition.reason) };
+    let summary = format!("Condition {} is {}{reason}.", condition.type_, condition.status);
     Finding::new(Cause::ConditionFailed, object, summary)
         .with_condition(condition)
-        .next(format!("See {describe} and the log of its controller."))
+        .next(format!("See {} and the log of its controller.", text::describe(object)))
 }

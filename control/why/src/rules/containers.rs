@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use corten_api::api::core::v1::{self as core, ContainerStateTerminated as Exit, ContainerStatus};
+use corten_api::quantity::Quantity;
 use jiff::Timestamp;
 
 use super::commands::start_failure;
@@ -160,7 +161,7 @@ fn init_server(cx: &Context<'_>, container: Container<'_>, finding: &Finding) ->
 pub(super) fn tiny_memory_limit(pod: &Object) -> Option<Finding> {
     Container::all(pod).find_map(|container| {
         let limit = container.limit("memory")?;
-        (1..MIN_MEMORY_BYTES).contains(&limit.parse::<corten_api::quantity::Quantity>().ok()?.units()).then(|| {
+        (1..MIN_MEMORY_BYTES).contains(&limit.parse::<Quantity>().ok()?.units()).then(|| {
             container
                 .finding(
                     Cause::ContainerConfigInvalid,
@@ -336,8 +337,8 @@ fn out_of_memory(container: Container<'_>) -> Finding {
             .with(Source::Spec, "it has no memory limit")
             .next(text::edit(pod, "Set resources.requests.memory to what the program needs"));
     };
-    let bytes = limit.parse::<corten_api::quantity::Quantity>().map_or(0, |limit| limit.units());
-    let doubled = corten_api::quantity::Quantity::from_bytes(bytes.saturating_mul(2));
+    let bytes = limit.parse::<Quantity>().map_or(0, |limit| limit.units());
+    let doubled = Quantity::from_bytes(bytes.saturating_mul(2));
     let step = match text::template(pod) {
         Some(workload) => {
             let command =

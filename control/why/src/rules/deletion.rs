@@ -34,7 +34,7 @@ fn claim_users<'a>(cx: &Context<'a>, claim: &'a Object) -> Diagnosis {
     let mut users = cx.list(POD, &claim.namespace).unwrap_or_default();
     users.retain(|pod| pod.pod.claims.contains(&claim.name));
     let Some(user) = users.iter().find(|pod| pod.deleted.is_none()) else { return cx.examine_all(users) };
-    let workload = text::template(user).unwrap_or_else(|| text::name(user));
+    let workload = text::workload(user);
     Finding::new(Cause::ClaimInUse, claim, "The claim cannot be deleted while pods use it.")
         .with(Source::Spec, format!("used by {}", text::list(users.iter().map(|pod| text::name(pod)))))
         .next(format!(
@@ -55,11 +55,9 @@ fn contents<'a>(cx: &Context<'a>, namespace: &'a Object) -> Diagnosis {
 fn own_cause(cx: &Context<'_>, object: &Object) -> Option<Finding> {
     let name = text::name(object);
     // These wait for other objects, and go away with them.
-    let is_foreign = |finalizer: &&String| {
-        !["foregroundDeletion", "orphan"].contains(&finalizer.as_str()) && !finalizer.starts_with("kubernetes.io/pv")
-    };
-    if let Some(finalizer) = object.finalizers.iter().find(is_foreign) {
-        let index = object.finalizers.iter().position(|its| its == finalizer).unwrap_or(0);
+    let is_foreign =
+        |name: &str| !["foregroundDeletion", "orphan"].contains(&name) && !name.starts_with("kubernetes.io/pv");
+    if let Some((index, finalizer)) = object.finalizers.iter().enumerate().find(|(_, it)| is_foreign(it)) {
         let path = format!(r#""path":"/metadata/finalizers/{index}""#);
         let value = text::word(finalizer);
         let patch = format!(
@@ -87,11 +85,8 @@ fn own_cause(cx: &Context<'_>, object: &Object) -> Option<Finding> {
         VOLUME if object.phase() == "Bound" => {
             let claim = object.as_volume().spec.claim_ref.or_empty();
             let (namespace, claim) = (text::word(claim.namespace.or_empty()), text::word(claim.name.or_empty()));
-            let finding = Finding::new(
-                Cause::ClaimInUse,
-                object,
-                format!("The volume is still bound to claim {namespace}/{claim}."),
-            );
+            let summary = format!("The volume is still bound to claim {namespace}/{claim}.");
+            let finding = Finding::new(Cause::ClaimInUse, object, summary);
             Some(finding.next(format!("Delete the claim: `kubectl -n {namespace} delete pvc {claim}`.")))
         }
         POD => Some(
@@ -104,10 +99,7 @@ fn own_cause(cx: &Context<'_>, object: &Object) -> Option<Finding> {
         _ => (cx.since(object.deleted) >= 10 * STUCK_SECONDS).then(|| {
             Finding::new(Cause::DeletionStuck, object, "The deletion waits for other objects.")
                 .with(Source::Spec, format!("finalizers: {}", text::list(&object.finalizers)))
-                .next(format!(
-                    "Look for dependents that remain, and see {}.",
-                    kubectl(object, format!("describe {name}"))
-                ))
+                .next(format!("Look for dependents that remain, and see {}.", text::describe(object)))
         }),
     }
 }

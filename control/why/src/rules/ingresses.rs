@@ -27,7 +27,6 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
         paths.map(|path| (format!("{}{}", rule.host.or_empty(), path.path.or_empty()), &path.backend))
     });
     let default = spec.default_backend.iter().map(|backend| ("the default backend".to_owned(), backend));
-    let edit = kubectl(ingress, format!("edit {}", text::name(ingress)));
     let mut diagnosis = Diagnosis::default();
     for (route, backend) in routes.chain(default) {
         let Some(IngressServiceBackend { name, port }) = &backend.service else { continue };
@@ -41,7 +40,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
             Lookup::Missing => diagnosis.add(
                 missing(format!("Service {name:?} does not exist."))
                     .lacking("Service", name)
-                    .next(format!("Create it, or correct the backend: {edit}.")),
+                    .next(text::edit_object(ingress, "Create it, or correct the backend")),
             ),
             Lookup::Found(service) => {
                 let ports = service.as_service().ports();
@@ -49,7 +48,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
                     if port_name.is_some() { its.name == *port_name } else { Some(its.port) == *number }
                 };
                 let number = ports.iter().find(is_named).map(|its| its.port);
-                if service.as_service().spec.type_.or_empty() == "ExternalName" || number.is_some() {
+                if service.as_service().is_type("ExternalName") || number.is_some() {
                     diagnosis.merge(services::backend(cx, service, number));
                     continue;
                 }
@@ -59,7 +58,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
                 diagnosis.add(
                     missing(format!("Service {name:?} has no port {}.", text::json(port)))
                         .with(Source::Spec, format!("its ports: {offered}"))
-                        .next(format!("Use one of its ports: {edit}.")),
+                        .next(text::edit_object(ingress, "Use one of its ports")),
                 );
             }
             Lookup::Unknown => {}
@@ -95,10 +94,9 @@ fn foreign_warning(cx: &Context<'_>, ingress: &Object) -> Option<Finding> {
     let is_own = |reason: &str| requests::REASONS.contains(&reason) || own.iter().any(|event| event.reason == reason);
     let event = cx.warnings(ingress).iter().find(|event| !is_own(&event.reason))?;
     (cx.since(event.time()) < RECENT_SECONDS).then(|| {
-        let describe = kubectl(ingress, format!("describe {}", text::name(ingress)));
         Finding::new(Cause::IngressNotServed, ingress, format!("A controller reports {}.", event.reason))
             .warning()
             .with_event(Some(event))
-            .next(format!("See {describe} and the log of that controller."))
+            .next(format!("See {} and the log of that controller.", text::describe(ingress)))
     })
 }

@@ -47,7 +47,7 @@ pub(super) fn job<'a>(cx: &Context<'a>, job: &'a Object) -> Diagnosis {
             Finding::new(Cause::NotProgressing, job, "The Job starts no pods, because its parallelism is 0.")
                 .warning()
                 .with(Source::Spec, "parallelism: 0")
-                .next(format!("Raise it: {}.", kubectl(job, format!("edit {}", text::name(job))))),
+                .next(text::edit_object(job, "Raise it")),
         );
     }
     // A long Job whose pods run is working.
@@ -90,7 +90,7 @@ pub(super) fn cron_job<'a>(cx: &Context<'a>, cron: &'a Object) -> Diagnosis {
         Some(event) if ["UnknownTimeZone", "UnparseableSchedule"].contains(&event.reason.as_str()) => diagnosis.add(
             Finding::new(Cause::JobFailed, cron, "The schedule cannot be evaluated.")
                 .with_event(Some(event))
-                .next(format!("Correct it: {}.", kubectl(cron, format!("edit {}", text::name(cron))))),
+                .next(text::edit_object(cron, "Correct it")),
         ),
         _ => {}
     }

@@ -48,6 +48,7 @@ use crate::object::Object;
 use crate::report::Finding;
 use crate::snapshot::{Kind, View};
 use finding::Diagnosis;
+use ingresses::gateways;
 use node_reads::NodeReads;
 
 pub use cluster::without_quorum;
@@ -107,16 +108,8 @@ impl<'a> Context<'a> {
     fn new(view: &'a View<'a>, is_targeted: bool) -> Self {
         let node_reads = Rc::default();
         let with = |dependencies| {
-            let node_reads = Rc::clone(&node_reads);
-            Self {
-                view,
-                is_targeted,
-                examined: RefCell::default(),
-                risks: RefCell::default(),
-                depth: Cell::new(0),
-                node_reads,
-                dependencies,
-            }
+            let (examined, risks, depth) = Default::default();
+            Self { view, is_targeted, examined, risks, depth, node_reads: Rc::clone(&node_reads), dependencies }
         };
         with(Some(Box::new(with(None))))
     }
@@ -128,6 +121,11 @@ impl<'a> Context<'a> {
 
     fn add_risk(&self, finding: Finding) {
         self.risks.borrow_mut().add(Finding { path: vec![finding.object.clone()], ..finding.warning() });
+    }
+
+    /// Returns those claims of a pod that exist.
+    fn claims_of(&self, pod: &Object) -> impl Iterator<Item = &'a Object> {
+        pod.pod.claims.iter().filter_map(|name| self.get(CLAIM, &pod.namespace, name).found())
     }
 
     fn examine_dependency(&self, service: &'a Object, port: Option<i32>) -> Diagnosis {
@@ -183,10 +181,8 @@ impl<'a> Context<'a> {
             CRON_JOB => jobs::cron_job(self, object),
             SERVICE => services::examine(self, object),
             INGRESS => ingresses::examine(self, object),
-            (ingresses::gateways::GROUP, "Gateway") => ingresses::gateways::gateway(self, object),
-            (ingresses::gateways::GROUP, "HTTPRoute" | "GRPCRoute" | "TLSRoute") => {
-                ingresses::gateways::route(self, object)
-            }
+            (gateways::GROUP, "Gateway") => gateways::gateway(self, object),
+            (gateways::GROUP, "HTTPRoute" | "GRPCRoute" | "TLSRoute") => gateways::route(self, object),
             CLAIM => storage::claim(self, object),
             VOLUME => storage::volume(object),
             NODE => nodes::examine(self, object),

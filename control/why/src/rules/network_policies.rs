@@ -132,14 +132,10 @@ pub(super) fn blocked_between(cx: &Context<'_>, client: &Object, server: &Object
             allows(&rule, Some(server), port, "TCP")
                 && (rule.peers.is_empty() || rule.peers.iter().any(|peer| may_include(cx, peer, &pod.namespace, other)))
         };
-        let name = |pod| text::template(pod).unwrap_or_else(|| text::name(pod));
         (!policies.iter().flat_map(|policy| direction.rules(policy)).any(admits)).then(|| {
             let direction = format!("{direction:?}").to_lowercase();
-            let summary = format!(
-                "No NetworkPolicy allows {direction} from {} to port {port} of {}.",
-                name(client),
-                name(server)
-            );
+            let [client, server] = [client, server].map(text::workload);
+            let summary = format!("No NetworkPolicy allows {direction} from {client} to port {port} of {server}.");
             finding(&policies, policies[0], summary)
                 .next(edit_object(policies[0], &format!("Add an {direction} rule for it")))
         })
@@ -211,10 +207,8 @@ pub(super) fn has_peer(cx: &Context<'_>, namespace: &str, peer: &Peer) -> bool {
 }
 
 fn finding(policies: &[&Object], policy: &Object, summary: String) -> Finding {
-    let mut finding = Finding::new(Cause::NetworkPolicyBlocked, policy, summary);
-    finding.path.push(policy.reference());
-    finding.with(
-        Source::Spec,
-        format!("policies that select the pods: {}", text::list(policies.iter().map(|policy| &policy.name))),
-    )
+    let names = text::list(policies.iter().map(|policy| &policy.name));
+    let finding =
+        Finding { path: vec![policy.reference()], ..Finding::new(Cause::NetworkPolicyBlocked, policy, summary) };
+    finding.with(Source::Spec, format!("policies that select the pods: {names}"))
 }

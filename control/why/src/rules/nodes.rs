@@ -113,10 +113,9 @@ fn host_problems(cx: &Context<'_>, node: &Object) -> Vec<Finding> {
     let condition = node.condition(problem::CONDITION);
     let message = condition.message.as_str();
     // An earlier release writes only the condition.
-    let problems =
-        node.as_node().problems.clone().filter(|listed| Problem::condition_message(listed) == message).unwrap_or_else(
-            || vec![Problem::new(problem::Severity::Error, condition.reason.as_str(), message, "run `corten doctor`")],
-        );
+    let listed = node.as_node().problems.clone().filter(|listed| Problem::condition_message(listed) == message);
+    let unlisted = Problem::new(problem::Severity::Error, condition.reason.as_str(), message, "run `corten doctor`");
+    let problems = listed.unwrap_or(vec![unlisted]);
     let is_explained = |problem: &Problem| match problem.reason.as_str() {
         problem::NO_QUORUM | problem::DISK_FULL => cx.facts().is_some_and(|facts| facts.server(&node.name).is_some()),
         "PeerUnreachable" => {

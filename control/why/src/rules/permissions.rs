@@ -19,12 +19,13 @@ pub(super) fn explain(cx: &Context<'_>, pod: &Object, line: &str) -> Explanation
     let reason = cx.is_targeted.then(|| cx.optionally(|| near_miss(cx, pod, &line))).flatten();
     let reason = reason.map(|reason| format!(", because {reason}")).unwrap_or_default();
     let role = if Symptom::ClusterScope.is_in(&line) { "ClusterRole" } else { "Role" };
-    let first = match pod.as_pod().spec.service_account_name.or_empty() {
+    let account = pod.as_pod().spec.service_account_name.or_empty();
+    let first = match account {
         "default" => "Other pods share that account, so set serviceAccountName to one for this application. ",
         _ => "",
     };
     Explanation::new(
-        format!("ServiceAccount {:?} lacks a permission{reason}", pod.as_pod().spec.service_account_name.or_empty()),
+        format!("ServiceAccount {account:?} lacks a permission{reason}"),
         format!(
             "{first}Grant what the log names with a {role} and a {role}Binding. If they exist, check the rule's apiGroups, the subject's namespace and the pod's serviceAccountName."
         ),
@@ -54,7 +55,7 @@ fn near_miss(cx: &Context<'_>, pod: &Object, line: &str) -> Option<String> {
             Lookup::Missing if is_own(binding) => return Some(format!("the role of {name} does not exist")),
             lookup => lookup.found()?,
         };
-        let rules = role.as_role().iter().map(|rule| (rule, mismatches(rule, request)));
+        let rules = role.as_role().rules.or_empty().iter().map(|rule| (rule, mismatches(rule, request)));
         let (rule, fields) =
             rules.min_by_key(|(_, fields)| (fields.len(), fields.iter().any(|(field, _)| *field == "resources")))?;
         let is_local = namespace == Some(&binding.namespace);
@@ -75,7 +76,7 @@ fn near_miss(cx: &Context<'_>, pod: &Object, line: &str) -> Option<String> {
 }
 
 pub(super) fn accounts(binding: &Object) -> impl Iterator<Item = &Subject> {
-    binding.as_binding().subjects.iter().filter(|subject| subject.kind == "ServiceAccount")
+    binding.as_binding().subjects.or_empty().iter().filter(|subject| subject.kind == "ServiceAccount")
 }
 
 /// Returns the fields of a rule that do not allow the verb, resource and group of a request, with their values.
@@ -85,9 +86,6 @@ fn mismatches<'a>(rule: &'a PolicyRule, request: [&str; 3]) -> Vec<(&'static str
         ("resources", rule.resources.or_empty()),
         ("apiGroups", rule.api_groups.or_empty()),
     ];
-    let lacking = fields
-        .into_iter()
-        .zip(request)
-        .filter(|((_, allowed), wanted)| !allowed.iter().any(|it| it == wanted || it == "*"));
-    lacking.map(|(field, _)| field).collect()
+    let allows = |allowed: &[String], wanted: &str| allowed.iter().any(|it| it == wanted || it == "*");
+    fields.into_iter().zip(request).filter_map(|(field, wanted)| (!allows(field.1, wanted)).then_some(field)).collect()
 }

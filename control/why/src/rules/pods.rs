@@ -4,7 +4,7 @@ use corten_client::EventCode;
 
 use super::containers::Container;
 use super::finding::Diagnosis;
-use super::text::{self, kubectl};
+use super::text::{self};
 use super::{CLAIM, Context, NODE, STUCK_SECONDS, containers, network_policies, nodes, probes, references, scheduling};
 use crate::messages::nodes::Eviction;
 use crate::messages::{self, Code};
@@ -30,8 +30,9 @@ pub(super) fn examine<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         return finding.into();
     }
     // Whatever else goes wrong follows from a volume that cannot be used.
-    let mut used = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
-    if let Some(claim) = used.find(|claim| pod.pod.ready_since.is_none() && super::storage::is_waiting(cx, claim)) {
+    if let Some(claim) =
+        cx.claims_of(pod).find(|claim| pod.pod.ready_since.is_none() && super::storage::is_waiting(cx, claim))
+    {
         return cx.examine(claim);
     }
     // After a restart of its node, a pod stays in this phase while its volumes are mounted again.
@@ -92,15 +93,12 @@ fn unready<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         if cx.since(pod.condition("ContainersReady").last_transition_time) < STUCK_SECONDS {
             return Diagnosis::progressing();
         }
-        return Finding::new(
-            Cause::ReadinessGatePending,
-            pod,
-            "The containers are ready, but a readiness gate is not.",
-        )
-        .with_condition(ready)
-        .next("Check the controller that sets this condition.")
-        .next(text::edit(pod, "If there is none, remove readinessGates"))
-        .into();
+        let summary = "The containers are ready, but a readiness gate is not.";
+        return Finding::new(Cause::ReadinessGatePending, pod, summary)
+            .with_condition(ready)
+            .next("Check the controller that sets this condition.")
+            .next(text::edit(pod, "If there is none, remove readinessGates"))
+            .into();
     }
     if has_ready_containers || cx.since(pod.created) >= STUCK_SECONDS {
         let node = node_failure(cx, pod);
@@ -128,7 +126,7 @@ fn unready<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         .with(Source::Status, format!("waiting on node {} for {}", pod.pod.node, text::duration(age)))
         .next(format!(
             "See whether an image is still being pulled, or a postStart hook is running: {}.",
-            kubectl(pod, format!("describe {}", text::name(pod)))
+            text::describe(pod)
         ))
         .into()
 }
@@ -166,7 +164,7 @@ fn stalled(cx: &Context<'_>, pod: &Object, age: i64) -> Option<Finding> {
             .warning()
             .with_condition(pod.condition("Ready"))
             .with_event(cx.warnings(pod).first())
-            .next(format!("See what it waits for: {}.", kubectl(pod, format!("describe {}", text::name(pod)))))
+            .next(format!("See what it waits for: {}.", text::describe(pod)))
     })
 }
 
@@ -196,11 +194,9 @@ fn sandbox_failure(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
         if let Some(EventCode::VolumeDataMissing { path }) = event.code() {
             let path = text::word(path.to_str().unwrap_or_default());
             let image = path.strip_suffix(".img");
-            let is_lost = |claim: &&Object| {
-                image.unwrap_or(path).rsplit('/').next() == claim.as_claim().spec.volume_name.as_deref()
-            };
-            let mut claims = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
-            let claim = claims.find(is_lost).map_or("CLAIM", |claim| text::word(&claim.name));
+            let volume = image.unwrap_or(path).rsplit('/').next();
+            let is_lost = |claim: &&Object| claim.as_claim().spec.volume_name.as_deref() == volume;
+            let claim = cx.claims_of(pod).find(is_lost).map_or("CLAIM", |claim| text::word(&claim.name));
             let restore =
                 format!("corten backup restore latest --namespace {} --claim {claim}", text::word(&pod.namespace));
             let create = image.map_or_else(|| format!("run `mkdir -p -m 777 {path}` there, or "), |_| String::new());
@@ -234,7 +230,7 @@ fn failed<'a>(cx: &Context<'a>, pod: &'a Object) -> Diagnosis {
         let finding = Finding::new(Cause::PodFailed, pod, "The pod failed.");
         let step = match reason {
             "DeadlineExceeded" => text::edit(pod, "Raise activeDeadlineSeconds"),
-            _ => format!("See {}, then recreate the pod.", kubectl(pod, format!("describe {}", text::name(pod)))),
+            _ => format!("See {}, then recreate the pod.", text::describe(pod)),
         };
         if reason.is_empty() { finding } else { finding.because(reason) }.next(step)
     };

@@ -94,9 +94,7 @@ pub(super) fn target_number(port: &ServicePort, pod: &Object) -> Option<i32> {
 pub(super) fn resolve(port: &IntOrString, protocol: &str, pod: &Object) -> Option<i32> {
     match port {
         IntOrString::Int(number) => Some(*number),
-        IntOrString::String(_) => {
-            Some(pod.pod.ports.iter().find(|declared| is_port(port, protocol, declared))?.container_port)
-        }
+        IntOrString::String(_) => Some(pod.pod.ports.iter().find(|it| is_port(port, protocol, it))?.container_port),
     }
 }
 
@@ -159,11 +157,8 @@ impl Route<'_> {
     }
 
     fn finding(&self, problem: &str) -> Finding {
-        let summary = format!(
-            "Port {} is forwarded to targetPort {}, {problem}.",
-            self.port.port,
-            text::json(&target(self.port))
-        );
+        let (port, target) = (self.port.port, text::json(&target(self.port)));
+        let summary = format!("Port {port} is forwarded to targetPort {target}, {problem}.");
         let declared = self.declared().map(|port| match port.name.as_str() {
             "" => format!("{}/{}", port.container_port, port.protocol()),
             name => format!("{}/{} ({name})", port.container_port, port.protocol()),
@@ -171,7 +166,7 @@ impl Route<'_> {
         let declared = text::list(declared.collect::<BTreeSet<_>>());
         let evidence = format!("the pods declare {}", if declared.is_empty() { "no ports" } else { &declared });
         Finding::new(Cause::WrongTargetPort, self.service, summary)
-            .with_detail(Detail::Port(self.port.port))
+            .with_detail(Detail::Port(port))
             .with(Source::Spec, evidence)
     }
 
@@ -181,7 +176,7 @@ impl Route<'_> {
     }
 
     fn partly_closed(&self, pod: &Object) -> Finding {
-        let workload = text::template(pod).unwrap_or_else(|| text::name(pod));
+        let workload = text::workload(pod);
         self.finding(&format!("but the selector also matches {workload}, which does not listen there"))
             .next(self.edit("Make those pods listen on the port, or narrow the selector"))
     }

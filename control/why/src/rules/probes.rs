@@ -93,9 +93,9 @@ pub(super) fn killed(cx: &Context<'_>, container: Container<'_>, exit: &Exit) ->
         let is_timely = cx.since(event.time()) <= cx.since(time(&exit.finished_at)) + slack;
         let could_be_startup = run_seconds(exit) <= seconds_for(probe, threshold(probe)) + slack + 1;
         ((is_stopped || is_timely) && (kind == ProbeKind::Liveness || could_be_startup))
-            .then_some((field, probe, kind, cause, event))
+            .then_some((field, probe, cause, event))
     });
-    let (field, probe, _, cause, event) = failed.min_by_key(|(.., event)| cx.since(event.time()))?;
+    let (field, probe, cause, event) = failed.min_by_key(|(.., event)| cx.since(event.time()))?;
     let finding =
         container.finding(cause, format!("is killed because it fails its {} probe", field.trim_end_matches("Probe")));
     Some(explain(cx, finding, container, field, probe, Some(event)))
@@ -166,13 +166,11 @@ fn explain(
     let (http, handler) = (probe.http_get.as_ref(), Handler::of(probe));
     let port = handler.as_ref().map(|handler| text::plain(&handler.port)).unwrap_or_default();
     let number = handler.as_ref().and_then(|handler| handler.number(container.pod));
+    let program = probe.exec.as_ref().and_then(|exec| exec.command.as_ref()?.first());
     let action = match (http, &handler) {
         (Some(http), _) => format!("GET {} on port {port}", http.path.or_empty()),
         (_, Some(handler)) => format!("{} on port {port}", handler.kind),
-        _ => format!(
-            "exec {}",
-            probe.exec.as_ref().and_then(|exec| exec.command.or_empty().first()).map_or("", String::as_str)
-        ),
+        _ => format!("exec {}", program.map_or("", String::as_str)),
     };
     let (period, threshold) = (period(probe), threshold(probe));
     let message = event.map(|event| event.message.to_lowercase()).unwrap_or_default();

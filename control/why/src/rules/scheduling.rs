@@ -6,7 +6,7 @@ use corten_api::quantity::Quantity;
 
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
-use super::{CLAIM, Context, NODE, SETTLE_SECONDS, STUCK_SECONDS, VOLUME, pods, storage};
+use super::{Context, NODE, SETTLE_SECONDS, STUCK_SECONDS, VOLUME, pods, storage};
 use crate::messages::Code;
 use crate::messages::control_plane::{self as messages, Filter};
 use crate::object::Object;
@@ -74,9 +74,8 @@ fn rejected<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
         finding(Cause::PodAffinityUnsatisfied, &format!("No node satisfies the {rule}."), change)
     };
     if messages::lacks_topology_label(message) {
-        let keys = text::list(
-            pod.as_pod().spec.topology_spread_constraints.or_empty().iter().map(|rule| rule.topology_key.as_str()),
-        );
+        let rules = pod.as_pod().spec.topology_spread_constraints.or_empty();
+        let keys = text::list(rules.iter().map(|rule| &rule.topology_key));
         let summary = "The nodes lack a label that the topology spread constraints need.";
         finding(Cause::PodAffinityUnsatisfied, summary, "Label the nodes, or correct topologyKey").because(&keys).into()
     } else if has(Filter::PodAntiAffinity) {
@@ -114,19 +113,17 @@ fn rejected<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis {
 }
 
 fn unbound_claim(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
-    let mut claims = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
-    let claim = claims.find(|claim| claim.phase() == "Pending")?;
+    let claim = cx.claims_of(pod).find(|claim| claim.phase() == "Pending")?;
     Some(Finding { path: vec![claim.reference()], ..storage::unprovisioned(cx, claim) })
 }
 
 /// Reports the nodes to which a pod's volumes are tied.
 fn stranded(cx: &Context<'_>, pod: &Object) -> Option<Finding> {
-    let ties = text::list(pod.pod.claims.iter().filter_map(|name| {
-        let claim = cx.get(CLAIM, &pod.namespace, name).found()?;
+    let ties = text::list(cx.claims_of(pod).filter_map(|claim| {
         let volume = cx.optionally(|| cx.get(VOLUME, "", claim.as_claim().spec.volume_name.or_empty())).found()?;
         let term = volume.as_volume().spec.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms.first()?;
         let nodes = term.match_expressions.or_empty().first()?.values.as_ref()?;
-        Some(format!("claim {name} is tied to {}", text::json(nodes)))
+        Some(format!("claim {} is tied to {}", claim.name, text::json(nodes)))
     }));
     (!ties.is_empty()).then(|| {
         Finding::new(Cause::Unschedulable, pod, "No node that can run the pod has its volumes.")
@@ -150,13 +147,8 @@ fn insufficient(cx: &Context<'_>, pod: &Object, message: &str) -> Finding {
         let request = |resources: &Option<ResourceRequirements>| quantity(&resources.or_empty().requests, name);
         let of_container = |container: &Container| request(&container.resources);
         let main: Quantity = spec.containers.iter().map(of_container).sum();
-        let requested = spec
-            .init_containers
-            .iter()
-            .flatten()
-            .map(of_container)
-            .chain([request(&spec.resources)])
-            .fold(main, Ord::max);
+        let init = spec.init_containers.iter().flatten().map(of_container);
+        let requested = init.fold(main.max(request(&spec.resources)), Ord::max);
         finding = finding.with(Source::Spec, format!("the pod requests {name}: {requested}"));
         if let Some(largest) = nodes.iter().map(|node| quantity(&node.as_node().status.allocatable, name)).max() {
             is_too_large |= requested > largest;
@@ -191,7 +183,7 @@ fn placement<'a>(cx: &Context<'a>, pod: &'a Object, message: &str) -> Diagnosis 
         let mut own = cx.examine(node);
         own.findings.retain(|it| matches!(it.cause, Cause::NodeNotReady | Cause::NodePressure | Cause::DiskFull));
         diagnosis.merge(own);
-        if node.as_node().spec.unschedulable {
+        if node.as_node().spec.unschedulable == Some(true) {
             let mut finding = Finding::new(Cause::NodeCordoned, node, format!("Node {:?} is cordoned.", node.name));
             finding.path.push(node.reference());
             diagnosis.add(finding.next(format!("Allow new pods on it: `kubectl uncordon {}`.", word(&node.name))));

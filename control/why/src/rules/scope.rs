@@ -199,11 +199,6 @@ fn item(object: &Object, diagnosis: Diagnosis) -> Item {
         () if is_progressing => State::Progressing,
         () => State::Healthy,
     };
-    Item {
-        object: object.reference(),
-        healthy: matches!(state, State::Healthy | State::Progressing),
-        state,
-        findings,
-        created: object.created,
-    }
+    let healthy = matches!(state, State::Healthy | State::Progressing);
+    Item { object: object.reference(), healthy, state, findings, created: object.created }
 }

@@ -24,7 +24,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
     if is_dns {
         return Diagnosis::default();
     }
-    if service.as_service().spec.type_.or_empty() == "ExternalName" {
+    if service.as_service().is_type("ExternalName") {
         return external_name(cx, service);
     }
     let labels = service.as_service().selector();
@@ -33,10 +33,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
     // With `externalTrafficPolicy: Local`, a missing address follows from missing endpoints.
     let lacks_endpoints = diagnosis.has_errors() || diagnosis.findings.iter().any(|it| it.object.kind != "Pod");
 
-    if service.as_service().spec.type_.or_empty() == "LoadBalancer"
-        && !service.as_service().has_address
-        && !lacks_endpoints
-    {
+    if service.as_service().is_type("LoadBalancer") && !service.as_service().has_address && !lacks_endpoints {
         diagnosis.is_progressing = true;
         diagnosis.findings.extend((cx.since(service.created) >= STUCK_SECONDS).then(|| {
             Finding::new(Cause::LoadBalancerPending, service, "The Service has no external address.")
@@ -85,12 +82,8 @@ fn unmatched_port(service: &Object, slices: &[&Object]) -> Option<Finding> {
     };
     let offered = slices.iter().flat_map(|slice| slice.as_slice().ports.or_empty());
     let offered: Vec<String> = offered.map(|port| describe(&port.name, &port.protocol)).collect();
-    let wanted = service
-        .as_service()
-        .ports()
-        .iter()
-        .map(|port| describe(&port.name, &port.protocol))
-        .find(|port| !offered.contains(port))?;
+    let mut wanted = service.as_service().ports().iter().map(|port| describe(&port.name, &port.protocol));
+    let wanted = wanted.find(|port| !offered.contains(port))?;
     (!service.as_service().is_headless() && !service.as_service().has_all_ports).then(|| {
         Finding::new(Cause::NoEndpoints, service, format!("No endpoint has a port named {wanted}."))
             .with(Source::Spec, format!("the ports of its endpoints: {}", text::list(&offered)))
@@ -154,33 +147,23 @@ fn no_pods<'a>(cx: &Context<'a>, service: &'a Object, labels: &LabelMap) -> Diag
             return diagnosis;
         }
         let name = text::name(workload);
-        if !intended.iter().all(|workload| workload.as_workload().spec.replicas == Some(0)) {
-            // These Services exist to name pods that are meant to end.
-            let may_be_empty = service.labels.contains_key(COMPOSE_PROJECT_LABEL)
-                || service.as_service().is_headless()
-                || workload.kind() == CRON_JOB;
-            if may_be_empty || diagnosis.is_progressing || diagnosis.is_partial {
-                return diagnosis;
-            }
-            return Finding::new(
-                Cause::NoEndpoints,
-                service,
-                format!("The Service has no endpoints, because {name} runs no pods."),
-            )
-            .warning()
-            .with(Source::Spec, format!("selector: {}", selector(labels)))
-            .next(format!("Select pods that keep running, or see {}.", kubectl(service, format!("describe {name}"))))
-            .into();
+        let finding = |reason: &str| {
+            let summary = format!("The Service has no endpoints, because {name} {reason}.");
+            Finding::new(Cause::NoEndpoints, service, summary).warning()
+        };
+        if intended.iter().all(|workload| workload.as_workload().spec.replicas == Some(0)) {
+            let step = format!("Scale it up: {}.", kubectl(service, format!("scale {name} --replicas=1")));
+            return finding("is scaled to 0").with(Source::Spec, format!("{name} has replicas: 0")).next(step).into();
         }
-        return Finding::new(
-            Cause::NoEndpoints,
-            service,
-            format!("The Service has no endpoints, because {name} is scaled to 0."),
-        )
-        .warning()
-        .with(Source::Spec, format!("{name} has replicas: 0"))
-        .next(format!("Scale it up: {}.", kubectl(service, format!("scale {name} --replicas=1"))))
-        .into();
+        // These Services exist to name pods that are meant to end.
+        let may_be_empty = service.labels.contains_key(COMPOSE_PROJECT_LABEL)
+            || service.as_service().is_headless()
+            || workload.kind() == CRON_JOB;
+        if may_be_empty || diagnosis.is_progressing || diagnosis.is_partial {
+            return diagnosis;
+        }
+        let step = format!("Select pods that keep running, or see {}.", text::describe(workload));
+        return finding("runs no pods").with(Source::Spec, format!("selector: {}", selector(labels))).next(step).into();
     }
     if cx.since(service.created) < SETTLE_SECONDS {
         return Diagnosis::progressing();

@@ -7,7 +7,7 @@ use corten_client::EventCode;
 
 use super::finding::Diagnosis;
 use super::text::{self, kubectl, word};
-use super::{CLAIM, Context, NODE_WARNING_SECONDS, POD, SETTLE_SECONDS, STUCK_SECONDS, volume_binding};
+use super::{Context, NODE_WARNING_SECONDS, POD, SETTLE_SECONDS, STUCK_SECONDS, volume_binding};
 use crate::messages::control_plane::is_missing_class;
 use crate::object::{Event, Object, RECENT_SECONDS};
 use crate::optional::{OrEmpty, amount};
@@ -35,8 +35,7 @@ pub(super) fn claim<'a>(cx: &Context<'a>, claim: &'a Object) -> Diagnosis {
 }
 
 fn binding(cx: &Context<'_>, claim: &Object) -> Diagnosis {
-    let (volume, class) =
-        (claim.as_claim().spec.volume_name.or_empty(), claim.as_claim().spec.storage_class_name.or_empty());
+    let (volume, class) = (claim.as_claim().spec.volume_name.or_empty(), claim.storage_class());
     let unbound =
         |summary: String| Finding::new(Cause::ClaimUnbound, claim, summary).with(Source::Spec, request(claim));
     match claim.phase() {
@@ -76,11 +75,16 @@ fn binding(cx: &Context<'_>, claim: &Object) -> Diagnosis {
 
 /// Returns the findings of the full volumes that may make a pod fail.
 pub(super) fn full_claims(cx: &Context<'_>, pod: &Object) -> Vec<Finding> {
-    let claims = pod.pod.claims.iter().filter_map(|name| cx.get(CLAIM, &pod.namespace, name).found());
-    cx.examine_all(claims).findings.into_iter().filter(|finding| finding.cause == Cause::VolumeAlmostFull).collect()
+    cx.examine_all(cx.claims_of(pod))
+        .findings
+        .into_iter()
+        .filter(|finding| finding.cause == Cause::VolumeAlmostFull)
+        .collect()
 }
 
 fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
+    let name = &claim.name;
+    let finding = |cause, summary: String| Finding::new(cause, claim, summary);
     let size = requested(claim);
     let is_expanding = bytes(size) > bytes(amount(&claim.as_claim().status.capacity, "storage").unwrap_or_default());
     let mut diagnosis = replication(cx, claim);
@@ -88,46 +92,40 @@ fn bound(cx: &Context<'_>, claim: &Object) -> Diagnosis {
         let finding = match event.reason.as_str() {
             "VolumeOverClaim" if size == COMPOSE_SIZE && claim.labels.contains_key(COMPOSE_PROJECT_LABEL) => continue,
             "VolumeOverClaim" => over_claim(claim, event),
-            "VolumeAlmostFull" => Finding::new(
-                Cause::VolumeAlmostFull,
-                claim,
-                format!("The volume of claim {:?} is almost full.", claim.name),
-            )
-            .next("Have the application delete data that it no longer needs, or enlarge the volume.")
-            .next("If its StorageClass allows expansion, raise the claim's spec.resources.requests.storage."),
+            "VolumeAlmostFull" => {
+                finding(Cause::VolumeAlmostFull, format!("The volume of claim {name:?} is almost full."))
+                    .next("Have the application delete data that it no longer needs, or enlarge the volume.")
+                    .next("If its StorageClass allows expansion, raise the claim's spec.resources.requests.storage.")
+            }
             "VolumeUnavailable" | "VolumeReadOnly" => {
-                let summary = format!("The volume of claim {:?} cannot be written.", claim.name);
-                let finding = Finding::new(Cause::VolumeMountFailed, claim, summary)
-                    .next("Check the node's disk with `dmesg`. After a repair, reboot the node or restore the claim.");
+                let finding =
+                    finding(Cause::VolumeMountFailed, format!("The volume of claim {name:?} cannot be written.")).next(
+                        "Check the node's disk with `dmesg`. After a repair, reboot the node or restore the claim.",
+                    );
                 diagnosis.add(finding.with_event(Some(event)));
                 continue;
             }
             HELD if cx.since(event.time()) >= HELD_SECONDS => continue,
             HELD => {
-                let summary =
-                    format!("The volume of claim {:?} is held since a restore, and may be outdated.", claim.name);
-                let finding = Finding::new(Cause::VolumeMountFailed, claim, summary)
+                let summary = format!("The volume of claim {name:?} is held since a restore, and may be outdated.");
+                let finding = finding(Cause::VolumeMountFailed, summary)
                     .next("Do what the event says. `corten volume ls` shows the data of all nodes.");
                 diagnosis.add(finding.with_event(Some(event)));
                 continue;
             }
-            "ReplicaFailed" => {
-                Finding::new(Cause::VolumeDegraded, claim, format!("A copy of claim {:?} has failed.", claim.name))
-                    .next("Remove the cause that the event names. If it lasts, another node with room gets the copy.")
-            }
-            "SnapshotFailed" => {
-                Finding::new(Cause::ConditionFailed, claim, format!("A snapshot of claim {:?} has failed.", claim.name))
-                    .next(format!("Remove the cause, and check {}.", kubectl(claim, "get volumesnapshots")))
-            }
+            "ReplicaFailed" => finding(Cause::VolumeDegraded, format!("A copy of claim {name:?} has failed."))
+                .next("Remove the cause that the event names. If it lasts, another node with room gets the copy."),
+            "SnapshotFailed" => finding(Cause::ConditionFailed, format!("A snapshot of claim {name:?} has failed."))
+                .next(format!("Remove the cause, and check {}.", kubectl(claim, "get volumesnapshots"))),
             "VolumeResizeFailed" if is_expanding && event.code() == Some(EventCode::VolumeFailedOnNode) => {
-                Finding::new(Cause::ConditionFailed, claim, format!("Claim {:?} cannot be expanded.", claim.name))
+                finding(Cause::ConditionFailed, format!("Claim {name:?} cannot be expanded."))
                     .next("Free space on that node, or lower the request. The volume keeps working at its old size.")
             }
             // These are from before it was bound, or expanded.
             "ProvisioningFailed" | "FailedBinding" | "VolumeMismatch" | "ExternalExpanding" => continue,
             "VolumeResizeFailed" | "FileSystemResizeFailed" if !is_expanding => continue,
             _ if cx.since(event.time()) >= RECENT_SECONDS => continue,
-            reason => Finding::new(Cause::ConditionFailed, claim, format!("The claim has the warning {reason}."))
+            reason => finding(Cause::ConditionFailed, format!("The claim has the warning {reason}."))
                 .next("See the log of its storage driver."),
         };
         diagnosis.add(finding.warning().with_event(Some(event)).with(Source::Spec, request(claim)));
@@ -189,7 +187,7 @@ fn over_claim(claim: &Object, event: &Event) -> Finding {
             "If the size is expected and the disk has room, raise the claim, which frees no space: {}.",
             kubectl(claim, patch)
         ));
-    match claim.as_claim().spec.storage_class_name.or_empty() {
+    match claim.storage_class() {
         "local-path" => finding,
         class => finding.next(format!("That needs allowVolumeExpansion in StorageClass {class:?}.")),
     }
@@ -215,7 +213,7 @@ fn missing_class(cx: &Context<'_>, claim: &Object, class: &str) -> Finding {
 
 /// Reports a claim for which its class has not provided a volume.
 pub(super) fn unprovisioned(cx: &Context<'_>, claim: &Object) -> Finding {
-    let name = claim.as_claim().spec.storage_class_name.or_empty();
+    let name = claim.storage_class();
     let class = cx.get(STORAGE_CLASS, "", name).found();
     let is_stale = |event: &Event| class.is_some() && is_missing_class(&event.message, name);
     let event = cx.warnings(claim).iter().find(|event| !is_stale(event));
@@ -249,8 +247,7 @@ pub(super) fn unprovisioned(cx: &Context<'_>, claim: &Object) -> Finding {
 
 fn request(claim: &Object) -> String {
     let modes = text::list(claim.as_claim().spec.access_modes.or_empty());
-    let (size, class) = (requested(claim), claim.as_claim().spec.storage_class_name.or_empty());
-    format!("claim {} requests {size}, {modes}, class {class:?}", claim.name)
+    format!("claim {} requests {}, {modes}, class {:?}", claim.name, requested(claim), claim.storage_class())
 }
 
 pub(super) fn volume(volume: &Object) -> Diagnosis {

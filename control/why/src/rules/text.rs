@@ -32,6 +32,16 @@ pub(super) fn name(object: &Object) -> String {
     format!("{}/{}", word(&object.resource.kind.to_lowercase()), word(&object.name))
 }
 
+/// Returns the kubectl command that describes `object`.
+pub(super) fn describe(object: &Object) -> String {
+    kubectl(object, format!("describe {}", name(object)))
+}
+
+/// Returns `kind/name` of a pod's workload, or else of the pod.
+pub(super) fn workload(pod: &Object) -> String {
+    template(pod).unwrap_or_else(|| name(pod))
+}
+
 /// Returns `kind/name` of the workload whose template defines the pods of `object`, if it can be edited.
 pub(super) fn template(object: &Object) -> Option<String> {
     let (kind, name) = match (object.resource.kind.as_str(), &object.owner) {

@@ -1,7 +1,7 @@
 //! Warning events and bad conditions for which there is no rule. They are shown as they are.
 
 use super::ingresses::gateways;
-use super::text::{self, kubectl};
+use super::text::{self};
 use super::{Context, INGRESS, NODE, STUCK_SECONDS, conditions, probes, scope};
 use crate::object::{Event, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};
@@ -85,10 +85,9 @@ fn event(cx: &Context<'_>, object: &Object) -> Option<Finding> {
     if normal.any(|normal| normal.time() >= event.time() && normal.reporter() == event.reporter()) {
         return None;
     }
-    let describe = kubectl(object, format!("describe {}", text::name(object)));
     let summary = format!("The {} has a Warning event: {}.", object.resource.kind, event.reason);
     let finding = Finding::new(Cause::WarningEvent, object, summary).warning().with_event(Some(event));
-    Some(finding.next(format!("Correct what the event names; {describe} shows its source.")))
+    Some(finding.next(format!("Correct what the event names; {} shows its source.", text::describe(object))))
 }
 
 /// Returns when the object last reached a good state.

@@ -15,7 +15,7 @@ pub(super) fn explain(cx: &Context<'_>, claim: &Object, finding: Finding) -> Fin
     };
     let volumes = cx.optionally(|| cx.list(VOLUME, "")).unwrap_or_default().into_iter().filter(is_candidate);
     let closest = volumes.map(|volume| (volume, differences(claim, volume))).min_by_key(|(volume, differences)| {
-        (!is_reserved_for_name(claim, volume), differences.len(), !has_same_class(claim, volume))
+        (!is_reserved_for_name(claim, volume), differences.len(), claim.storage_class() != volume.storage_class())
     });
     let Some((volume, differences)) = closest.filter(|(_, differences)| !differences.is_empty()) else {
         return finding;
@@ -39,10 +39,6 @@ fn is_reserved_for_name(claim: &Object, volume: &Object) -> bool {
     reference.name.or_empty() == claim.name && reference.namespace.or_empty() == claim.namespace
 }
 
-fn has_same_class(claim: &Object, volume: &Object) -> bool {
-    claim.as_claim().spec.storage_class_name.or_empty() == volume.as_volume().spec.storage_class_name.or_empty()
-}
-
 fn differences(claim: &Object, volume: &Object) -> Vec<String> {
     let (wanted, offered) = (&claim.as_claim().spec, &volume.as_volume().spec);
     let capacity = quantity(&offered.capacity, "storage");
@@ -52,7 +48,7 @@ fn differences(claim: &Object, volume: &Object) -> Vec<String> {
     let all = [
         (is_released, "is Released: its claimRef still names a deleted claim".to_owned()),
         (is_taken, "belongs to another claim".to_owned()),
-        (!has_same_class(claim, volume), format!("has class {:?}", offered.storage_class_name.or_empty())),
+        (claim.storage_class() != volume.storage_class(), format!("has class {:?}", volume.storage_class())),
         (capacity < quantity(&wanted.resources.or_empty().requests, "storage"), format!("has only {capacity}")),
         (
             !wanted.access_modes.or_empty().iter().all(|mode| modes.contains(mode)),

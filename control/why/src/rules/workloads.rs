@@ -147,10 +147,7 @@ pub(super) fn stalled(cx: &Context<'_>, owner: &Object, pods: &[&Object]) -> Opt
             .warning()
             .with(Source::Status, format!("no pod has changed for {}", text::duration(seconds)))
             .with_event(cx.warnings(owner).first())
-            .next(format!(
-                "See {}, and run `corten status` on a server.",
-                kubectl(owner, format!("describe {}", text::name(owner)))
-            ))
+            .next(format!("See {}, and run `corten status` on a server.", text::describe(owner)))
     })
 }
 

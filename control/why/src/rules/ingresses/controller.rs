@@ -17,11 +17,8 @@ const ORDER_REASONS: [&str; 2] = ["CertificateFailed", "CertificateIssued"];
 pub(super) fn add_problems(cx: &Context<'_>, object: &Object, diagnosis: &mut Diagnosis) {
     let events = current_events(cx, object);
     let failed_order = events.iter().copied().find(|event| event.reason == "CertificateFailed");
-    let edit = kubectl(object, format!("edit {}", text::name(object)));
-    let refusal = |cause, summary: &str| {
-        Finding::new(cause, object, summary)
-            .next(format!("Remove the cause that the event names, or change the {}: {edit}.", object.resource.kind))
-    };
+    let change = format!("Remove the cause that the event names, or change the {}", object.resource.kind);
+    let refusal = |cause, summary: &str| Finding::new(cause, object, summary).next(text::edit_object(object, &change));
     let lacks_backend = diagnosis.findings.iter().any(|finding| finding.cause == Cause::IngressBackendMissing);
     for event in events.iter().copied().filter(|event| !is_order(event)) {
         let finding = match event.reason.as_str() {
@@ -37,7 +34,7 @@ pub(super) fn add_problems(cx: &Context<'_>, object: &Object, diagnosis: &mut Di
                     diagnosis.is_progressing = true;
                     continue;
                 }
-                let describe = kubectl(object, format!("describe {}", text::name(object)));
+                let describe = text::describe(object);
                 Finding::new(Cause::IngressCertificateInvalid, object, "It has no valid certificate, so HTTPS fails.")
                     .with_event(Some(event))
                     .with_event(failed_order)
@@ -69,7 +66,7 @@ fn expiring(object: &Object, event: &Event) -> Finding {
         Finding::new(Cause::CertificateExpiring, object, format!("The certificate in Secret {key} expires soon."))
             .warning();
     if is_overdue {
-        let describe = kubectl(object, format!("describe {}", text::name(object)));
+        let describe = text::describe(object);
         return finding
             .next(format!("Remove the cause of the failed renewal; see {describe}, or the log of its issuer."));
     }

@@ -5,7 +5,7 @@ use crate::object::{Object, RouteReference};
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::rules::finding::Diagnosis;
-use crate::rules::text::{self, kubectl};
+use crate::rules::text::{self};
 use crate::rules::{Context, SERVICE, SETTLE_SECONDS, conditions, services};
 use crate::snapshot::Lookup;
 
@@ -22,7 +22,6 @@ pub(in crate::rules) fn route<'a>(cx: &Context<'a>, route: &'a Object) -> Diagno
     if cx.since(route.created) < SETTLE_SECONDS {
         return Diagnosis::progressing();
     }
-    let edit = kubectl(route, format!("edit {}", text::name(route)));
     let (spec, status) = (&route.as_route().spec, &route.as_route().status);
     let services = spec.backends().filter(|backend| is_kind(backend, "Service") && backend.weight != Some(0));
     let mut diagnosis = Diagnosis::default();
@@ -42,18 +41,17 @@ pub(in crate::rules) fn route<'a>(cx: &Context<'a>, route: &'a Object) -> Diagno
         diagnosis.add(
             Finding::new(cause, route, summary)
                 .with_condition(condition)
-                .next(format!("Remove the cause that the condition names, or change the route: {edit}.")),
+                .next(text::edit_object(route, "Remove the cause that the condition names, or change the route")),
         );
     }
     let has_status = |reference: &RouteReference| parents.iter().any(|parent| parent.parent_ref.name == reference.name);
     for reference in spec.parent_refs.iter().filter(|it| is_kind(it, "Gateway") && !has_status(it)) {
-        let name = reference.name.as_str();
-        let namespace = namespace(reference, route);
+        let (namespace, name) = (namespace(reference, route), &reference.name);
         if let Lookup::Missing = cx.get((GROUP, "Gateway"), namespace, name) {
             diagnosis.add(
                 Finding::new(Cause::IngressNotServed, route, format!("Gateway {namespace}/{name} does not exist."))
                     .with(Source::Spec, format!("parentRefs: {name}"))
-                    .next(format!("Create it, or correct the name or namespace in parentRefs: {edit}.")),
+                    .next(text::edit_object(route, "Create it, or correct the name or namespace in parentRefs")),
             );
         }
     }

@@ -19,6 +19,7 @@ use crate::snapshot::Lookup;
 const MAX_ENTRIES: usize = 200;
 
 /// A container's reference to a ConfigMap or Secret.
+#[derive(Default)]
 struct Reference<'a> {
     kind: &'static str,
     name: &'a str,
@@ -52,14 +53,8 @@ pub(super) fn pod(cx: &Context<'_>, pod: &Object) -> Vec<Mistake> {
 }
 
 fn references(container: Container<'_>) -> impl Iterator<Item = Reference<'_>> {
-    let new = |kind, name, optional| Reference {
-        kind,
-        name,
-        is_optional: optional == Some(true),
-        key: None,
-        has_items: false,
-        mount: None,
-    };
+    let new =
+        |kind, name, optional| Reference { kind, name, is_optional: optional == Some(true), ..Reference::default() };
     let single = container.env().iter().filter_map(move |variable| {
         let source = variable.value_from.as_ref()?;
         Some(match (&source.config_map_key_ref, &source.secret_key_ref) {

@@ -31,11 +31,8 @@ pub(super) fn pod(cx: &Context<'_>, pod: &Object) -> Vec<Mistake> {
             false => Mistake::Possible(finding.next(step)),
         }
     });
-    unused
-        .chain(
-            Container::all(pod).filter(Container::is_running).filter_map(|it| database(it).or_else(|| written(cx, it))),
-        )
-        .collect()
+    let running = Container::all(pod).filter(Container::is_running);
+    unused.chain(running.filter_map(|it| database(it).or_else(|| written(cx, it)))).collect()
 }
 
 fn ephemeral(finding: Finding) -> Finding {
@@ -87,7 +84,7 @@ pub(super) fn claim(cx: &Context<'_>, claim: &Object) -> Vec<Mistake> {
     let is_unused = || {
         cx.list(POD, &claim.namespace).is_some_and(|pods| !pods.iter().any(|pod| pod.pod.claims.contains(&claim.name)))
     };
-    let class = format!("storageClassName: {}", claim.as_claim().spec.storage_class_name.or_empty());
+    let class = format!("storageClassName: {}", claim.storage_class());
     let mut mistakes = Vec::new();
     if claim.phase() == "Pending" && is_unused() {
         let finding = finding(claim, "No pod uses the claim, and its class may wait for the first that does.", &class);
@@ -95,8 +92,7 @@ pub(super) fn claim(cx: &Context<'_>, claim: &Object) -> Vec<Mistake> {
     }
     let is_twin = |volume: &&Object| {
         volume.phase() == "Available"
-            && volume.as_volume().spec.storage_class_name.or_empty()
-                != claim.as_claim().spec.storage_class_name.or_empty()
+            && volume.storage_class() != claim.storage_class()
             && cx.since(volume.created).abs_diff(cx.since(claim.created)) < 60
     };
     if claim.as_claim().spec.volume_name.or_empty() == format!("pvc-{}", claim.uid)
@@ -111,10 +107,10 @@ pub(super) fn claim(cx: &Context<'_>, claim: &Object) -> Vec<Mistake> {
 }
 
 pub(super) fn volume(volume: &Object) -> Option<Mistake> {
-    (volume.phase() == "Released" && volume.as_volume().spec.persistent_volume_reclaim_policy.or_empty() == "Retain")
-        .then(|| {
-            let summary = "The volume is still reserved for a deleted claim, so no other can use it.";
-            let setting = format!("claimRef: {}", volume.as_volume().spec.claim_ref.or_empty().name.or_empty());
-            Mistake::Likely(finding(volume, summary, setting).next(volume_binding::release(volume)))
-        })
+    let spec = &volume.as_volume().spec;
+    (volume.phase() == "Released" && spec.persistent_volume_reclaim_policy.or_empty() == "Retain").then(|| {
+        let summary = "The volume is still reserved for a deleted claim, so no other can use it.";
+        let setting = format!("claimRef: {}", spec.claim_ref.or_empty().name.or_empty());
+        Mistake::Likely(finding(volume, summary, setting).next(volume_binding::release(volume)))
+    })
 }

@@ -57,18 +57,10 @@ fn path(ingress: &Object, rule: &HTTPIngressPath) -> Option<Mistake> {
 }
 
 fn unused_certificate(ingress: &Object) -> Option<Mistake> {
-    let secured: Vec<&str> = ingress
-        .as_ingress()
-        .spec
-        .tls
-        .or_empty()
-        .iter()
-        .flat_map(|tls| tls.hosts.or_empty())
-        .map(String::as_str)
-        .collect();
+    let spec = &ingress.as_ingress().spec;
+    let secured: Vec<&String> = spec.tls.or_empty().iter().flat_map(|tls| tls.hosts.or_empty()).collect();
     let covers = |name: &str, host: &str| name == host || name.strip_prefix('*').is_some_and(|end| host.ends_with(end));
-    let hosts: Vec<&str> =
-        ingress.as_ingress().spec.rules.or_empty().iter().filter_map(|rule| rule.host.as_deref()).collect();
+    let hosts: Vec<&str> = spec.rules.or_empty().iter().filter_map(|rule| rule.host.as_deref()).collect();
     let plain = hosts.iter().find(|host| !secured.is_empty() && !secured.iter().any(|name| covers(name, host)))?;
     let is_misspelled = secured.iter().any(|name| !hosts.iter().any(|host| covers(name, host)));
     let setting = format!("tls.hosts: {}", text::list(&secured));

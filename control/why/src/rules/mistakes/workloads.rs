@@ -51,10 +51,8 @@ pub(super) fn service_name(cx: &Context<'_>, set: &Object) -> Option<Mistake> {
     let name = set.as_workload().spec.service_name.as_str();
     let mut headless = cx.list(SERVICE, &set.namespace)?;
     headless.retain(|service| {
-        let selector = service.as_service().selector();
-        service.as_service().is_headless()
-            && !selector.is_empty()
-            && has_labels(set.as_workload().pod_labels(), selector)
+        let (service, labels) = (service.as_service(), set.as_workload().pod_labels());
+        service.is_headless() && !service.selector().is_empty() && has_labels(labels, service.selector())
     });
     let summary =
         format!("Its pods have no DNS names, because serviceName {name:?} is no headless Service that selects them.");
