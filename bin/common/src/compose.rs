@@ -4,12 +4,10 @@ use std::process::ExitCode;
 
 use async_trait::async_trait;
 use clap::Args;
-use corten_cli::build::{Dockerfile, Options, Progress, remote};
 use corten_cli::connection::ClusterOptions;
 use corten_cli::{Machine, credentials};
-use corten_compose::{BuildRequest, Connection, Host, LocalImage, Registries, RemoteImages};
+use corten_compose::{Connection, Host, Registries};
 use corten_distribution::ImageRef;
-use serde_json::Value;
 
 #[derive(clap::Subcommand)]
 #[expect(missing_docs, reason = "a comment would replace the help text of the program")]
@@ -58,12 +56,12 @@ impl Command {
 
 /// Returns the connection of a machine that is not a node.
 pub async fn connect(cluster: &ClusterOptions, machine: &dyn Machine) -> anyhow::Result<Connection> {
-    let connection = cluster.connect(machine).await?;
+    let builder = cluster.connect(machine).await?;
     Ok(Connection {
-        api: connection.clone().without_limits(),
+        api: builder.clone().without_limits(),
+        builder,
         node: None,
         images: None,
-        remote: Box::new(ClusterBuilder(connection)),
         docker_api: None,
         docker_dirs: Vec::new(),
         registries: Box::new(ExternalRegistries(Box::new(|| Ok(corten_distribution::Registries::default())))),
@@ -77,10 +75,6 @@ pub struct ExternalRegistries(pub Box<dyn Fn() -> anyhow::Result<corten_distribu
 impl Registries for ExternalRegistries {
     fn host_of(&self, image: &str) -> Option<String> {
         Some(image.parse::<ImageRef>().ok()?.registry().to_owned())
-    }
-
-    fn login(&self, host: &str) -> anyhow::Result<Option<Value>> {
-        credentials::find(host)
     }
 
     async fn resolve(&self, image: &str) -> anyhow::Result<String> {
@@ -102,59 +96,5 @@ pub fn with_login(registries: corten_distribution::Registries, image: &ImageRef)
             eprintln!("warning: pulling without Docker's credentials: {error:#}");
             registries
         }
-    }
-}
-
-struct ClusterBuilder(corten_client::Connection);
-
-#[async_trait(?Send)]
-impl RemoteImages for ClusterBuilder {
-    async fn find(&self, namespace: &str, name: &str) -> anyhow::Result<Option<LocalImage>> {
-        Ok(remote::find(&self.0, namespace, name).await?.map(pushed))
-    }
-
-    async fn build(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<LocalImage> {
-        remote::build(&self.0, namespace, &remote_options(request)).await.map(pushed)
-    }
-
-    async fn inspect(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<Value> {
-        let options = Options { progress: Progress::Quiet, ..remote_options(request) };
-        Ok(remote::inspect(&self.0, namespace, &options).await?.config)
-    }
-}
-
-fn pushed(image: corten_cli::build::Image) -> LocalImage {
-    LocalImage {
-        id: image.id,
-        pinned: Some(image.reference),
-        architecture: Some(image.architecture),
-        config: image.config,
-        ..LocalImage::default()
-    }
-}
-
-fn remote_options(request: &BuildRequest) -> Options {
-    Options { platform: request.architecture.as_ref().map(|name| format!("linux/{name}")), ..build_options(request) }
-}
-
-/// Converts a build of a compose file to the options of `corten build`.
-#[must_use]
-pub fn build_options(request: &BuildRequest) -> Options {
-    let request = request.clone();
-    let inline = request.dockerfile_inline.map(|text| Dockerfile::Inline(text.into_bytes()));
-    Options {
-        context: request.context.into(),
-        dockerfile: inline.or(request.dockerfile.map(Dockerfile::Path)).unwrap_or_default(),
-        tags: request.tags,
-        target: request.target,
-        build_args: request.args,
-        labels: request.labels,
-        secrets: request.secrets,
-        contexts: request.additional_contexts,
-        extra_hosts: request.extra_hosts,
-        network: request.network,
-        no_cache: request.no_cache,
-        pull: request.pull,
-        ..Default::default()
     }
 }

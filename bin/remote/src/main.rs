@@ -11,7 +11,7 @@ use anyhow::ensure;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use corten_cli::connection::has_default_kubeconfig;
 use corten_cli::status::{self, Status};
-use corten_cli::{Output, jobs, member, say};
+use corten_cli::{jobs, member};
 use corten_common::{completion, compose, help, version};
 
 use crate::machine::{ComposeHost, NO_KUBECONFIG, Workstation};
@@ -64,10 +64,6 @@ fn show_status(arguments: &status::Arguments) -> anyhow::Result<ExitCode> {
     if arguments.jobs {
         return arguments.remote.run(async |it| jobs::show(it, arguments.output).await).map(|()| ExitCode::SUCCESS);
     }
-    let status = arguments.remote.run(Status::fetch_remote)?;
-    match arguments.output {
-        Output::Json => say!("{}", serde_json::to_string_pretty(&status)?),
-        Output::Text => status.print(),
-    }
+    arguments.output.print(&arguments.remote.run(Status::fetch_remote)?, Status::print)?;
     Ok(ExitCode::SUCCESS)
 }

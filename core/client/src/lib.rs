@@ -58,5 +58,5 @@ pub use raw::{Events, events, metadata_events, namespaced_events, partial_events
 pub use recorder::{Recorder, reference};
 pub use servers::{api_servers, server_address};
 pub use shrink::shrink_if_sparse;
-pub use wait::{Check, Wait};
+pub use wait::Wait;
 pub use writes::Writes;

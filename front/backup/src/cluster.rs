@@ -10,8 +10,9 @@ use bytes::Bytes;
 use corten_admin_api::backups::{self, Record};
 use corten_api::Typed;
 use corten_api::api::core::v1::{ConfigMap, Pod};
+use corten_api::meta::{APIResource, APIResourceList};
 use corten_api::well_known::{TRANSFER_PATH, TRANSFER_PROTOCOL};
-use corten_client::{Check, Connection, RequestError, Wait, status_code};
+use corten_client::{Connection, RequestError, Wait, status_code};
 use corten_transfer::{Client, Layout};
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
@@ -24,7 +25,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::OnceCell;
 
 use crate::json::{name, namespace};
-use crate::views::{Discovery, List, Object};
+use crate::views::{List, Object};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,7 +44,7 @@ pub struct Cluster {
     tls_port: TlsPort,
     registry: OnceCell<kube::Client>,
     /// The resources of each API version.
-    discovery: Mutex<HashMap<String, Value>>,
+    discovery: Mutex<HashMap<String, Vec<APIResource>>>,
     runtime: Runtime,
 }
 
@@ -165,19 +166,19 @@ impl Cluster {
             return Ok(Client::local(self.layout.clone())?);
         }
         let path = format!("{NODES}/{node}/proxy{TRANSFER_PATH}");
-        let upgrade = async |_| match self.connection.upgrade(&path, &[], TRANSFER_PROTOCOL).await {
-            Err(RequestError::Unexpected { code: StatusCode::NOT_FOUND, .. }) => {
-                bail!("it runs an earlier release: upgrade it")
-            }
-            // The node cannot authorize the request while it reconnects to a server.
-            Err(error @ RequestError::Unexpected { code: StatusCode::INTERNAL_SERVER_ERROR, .. }) => {
-                Ok(Check::Pending(error.into()))
-            }
-            result => Ok(Check::Done(result?)),
-        };
         let (ours, theirs) = UnixStream::pair()?;
         let connect = async {
-            let upgraded = Wait::new(RECONNECT_TIMEOUT, Duration::from_millis(500)).until(upgrade).await?;
+            let mut wait = Wait::new(RECONNECT_TIMEOUT, Duration::from_millis(500));
+            let upgraded = loop {
+                match self.connection.upgrade(&path, &[], TRANSFER_PROTOCOL).await {
+                    Err(RequestError::Unexpected { code: StatusCode::NOT_FOUND, .. }) => {
+                        bail!("it runs an earlier release: upgrade it")
+                    }
+                    // The node cannot authorize the request while it reconnects to a server.
+                    Err(RequestError::Unexpected { code, .. }) if code == 500 && wait.pause().await => {}
+                    result => break result?,
+                }
+            };
             let mut remote = hyper_util::rt::TokioIo::new(upgraded);
             theirs.set_nonblocking(true)?;
             let mut local = tokio::net::UnixStream::from_std(theirs)?;
@@ -256,11 +257,12 @@ impl Cluster {
         let prefix = format!("/{}/{version}", if version.contains('/') { "apis" } else { "api" });
         let mut discovery = self.discovery.lock();
         if !discovery.contains_key(version) {
-            discovery.insert(version.to_owned(), self.get(&prefix)?.unwrap_or_default());
+            let list = self.get(&prefix)?.map(serde_json::from_value::<APIResourceList>).transpose()?;
+            discovery.insert(version.to_owned(), list.unwrap_or_default().resources);
         }
-        let mut resources = Discovery(&discovery[version]).resources().into_iter();
-        let resource = resources.find(|found| found.kind() == Object(object).kind() && !found.name().contains('/'));
-        let plural = resource.with_context(|| format!("the cluster does not serve this kind in {version}"))?.name();
+        let kind = Object(object).kind();
+        let resource = discovery[version].iter().find(|found| found.kind == kind && !found.name.contains('/'));
+        let plural = &resource.with_context(|| format!("the cluster does not serve this kind in {version}"))?.name;
         Ok(match namespace(object) {
             "" => format!("{prefix}/{plural}"),
             namespace => format!("{prefix}/namespaces/{namespace}/{plural}"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use corten_api::well_known::MOVING_FROM_ANNOTATION;
 use corten_cli::{format_size, printable};
-use corten_client::{Check, Wait};
+use corten_client::Wait;
 use corten_transfer::{CHUNK_BYTES, Client, Item, Listed, Pass, Place, Usage};
 use serde_json::Value;
 
@@ -250,10 +250,9 @@ impl Mover<'_> {
         self.restart(&self.volumes.iter().copied().filter(is_in_place).collect::<Vec<_>>())?;
         let mut wait = Wait::new(STOP_TIMEOUT, Duration::from_millis(200));
         for copy in copies {
-            wait.until_blocking(|_| match copy.client.is_written(&copy.place)? {
-                true => Ok(Check::Pending(anyhow::anyhow!("a container on {} still uses {}", copy.node, copy.label))),
-                false => Ok(Check::Done(())),
-            })?;
+            while copy.client.is_written(&copy.place)? {
+                ensure!(wait.pause_blocking(), "a container on {} still uses {}", copy.node, copy.label);
+            }
         }
         for copy in copies {
             copy.send(destination).with_context(|| format!("cannot copy {}", copy.label))?;

@@ -188,10 +188,6 @@ views! {
     List {
         items: Vec<Object<'a>> = ["items"],
     }
-    /// The discovery document of an API version.
-    Discovery {
-        resources: Vec<Reference<'a>> = ["resources"],
-    }
     /// An error of the API server or of the registry.
     Failure {
         message: Option<&'a str> = ["message"],

@@ -7,7 +7,7 @@ use corten_api::local_volume::{REPORT_ANNOTATION, Report};
 use corten_api::replication::{Replication, State};
 use corten_api::well_known::{HOLLOW_NODE_LABEL, LOCAL_PATH_STATE_ANNOTATION, MOVING_FROM_ANNOTATION};
 use corten_base::Timestamp;
-use corten_cli::{Output, format_size, printable};
+use corten_cli::{Output, format_size, printable, table};
 use corten_transfer::{Client, IMAGE_EXTENSION, SET_ASIDE};
 use serde::Serialize;
 use serde_json::Value;
@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, NODES, VOLUMES};
 use crate::json::{self, annotation, claim_of, label, name};
 use crate::views::Volume;
 
-#[derive(Serialize)]
+#[derive(Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Row {
     /// `NAMESPACE/NAME`.
@@ -44,10 +44,10 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
     for node in cluster.list(NODES)?.iter().filter(|node| label(node, HOLLOW_NODE_LABEL).is_empty()) {
         let list = |client: Client| client.volume_directories().with_context(|| format!("cannot list {}", name(node)));
         match cluster.connect(name(node)).and_then(list) {
-            Ok(found) => drop(used.insert(
-                name(node).to_owned(),
-                found.into_iter().map(|dir| (dir.name, dir.usage.disk_bytes)).collect(),
-            )),
+            Ok(found) => {
+                let sizes = found.into_iter().map(|dir| (dir.name, dir.usage.disk_bytes));
+                used.insert(name(node).to_owned(), sizes.collect());
+            }
             Err(error) => eprintln!("warning: {}", printable(&format!("{error:#}"))),
         }
     }
@@ -92,28 +92,12 @@ pub fn list_volumes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
     for (node, (volume, bytes)) in used.iter().flat_map(|(node, all)| all.iter().map(move |found| (node, found))) {
         let state = if volume.contains(SET_ASIDE) { "Replaced" } else { "Orphaned" }.to_owned();
         let (node, volume) = (node.clone(), volume.clone());
-        rows.push(Row {
-            claim: None,
-            node,
-            volume,
-            state,
-            used_bytes: Some(*bytes),
-            capacity: None,
-            class: None,
-            snapshots: None,
-            replicas: Vec::new(),
-            backup: None,
-        });
+        rows.push(Row { node, volume, state, used_bytes: Some(*bytes), ..Row::default() });
     }
-    if output == Output::Json {
-        say!("{}", serde_json::to_string_pretty(&rows)?);
-    } else {
-        print(rows);
-    }
-    Ok(())
+    output.print(&rows, |rows| print(rows))
 }
 
-fn print(rows: Vec<Row>) {
+fn print(rows: &[Row]) {
     let cells = |row: Row| {
         let backup = row.backup.map(|time| format!("{time:.0}"));
         let cells = [
@@ -130,15 +114,8 @@ fn print(rows: Vec<Row>) {
         ];
         cells.map(|cell| printable(cell.as_deref().unwrap_or("-")).into_owned())
     };
-    let header = ["CLAIM", "NODE", "USED", "CAPACITY", "STATE", "BACKUP", "VOLUME", "CLASS", "SNAPSHOTS", "REPLICAS"]
-        .map(str::to_owned);
-    let lines: Vec<_> = [header].into_iter().chain(rows.into_iter().map(cells)).collect();
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or_default();
-    let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();
-    for line in &lines {
-        let padded: Vec<String> = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        say!("{}", padded.join("  ").trim_end());
-    }
+    let header = ["CLAIM", "NODE", "USED", "CAPACITY", "STATE", "BACKUP", "VOLUME", "CLASS", "SNAPSHOTS", "REPLICAS"];
+    say!("{}", table(header, rows.iter().cloned().map(cells), 2));
 }
 
 pub(crate) fn report(volume: &Value) -> Option<Report> {

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, ensure};
 use corten_api::well_known::SELECTED_NODE_ANNOTATION;
-use corten_client::{Check, Wait};
+use corten_client::Wait;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
@@ -39,10 +39,10 @@ pub(crate) fn restart(cluster: &Cluster, pods: &[Value]) -> anyhow::Result<()> {
 fn recreate(cluster: &Cluster, pod: &Value, deleted: Instant) -> anyhow::Result<()> {
     let grace = Duration::from_secs(Pod(pod).grace_seconds().unwrap_or_default());
     let timeout = grace.saturating_add(MARGIN).saturating_sub(deleted.elapsed());
-    Wait::new(timeout, POLL_INTERVAL).until_blocking(|_| {
-        let exists = cluster.current(pod)?.is_some_and(|current| Object(&current).uid() == Object(pod).uid());
-        Ok(if exists { Check::Pending(anyhow!("it is still terminating")) } else { Check::Done(()) })
-    })?;
+    let mut wait = Wait::new(timeout, POLL_INTERVAL);
+    while cluster.current(pod)?.is_some_and(|current| Object(&current).uid() == Object(pod).uid()) {
+        ensure!(wait.pause_blocking(), "it is still terminating");
+    }
     if controller(pod).is_none() && !json::is_terminating(pod) {
         let mut pod = pod.clone();
         json::renew(&mut pod);

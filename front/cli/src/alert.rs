@@ -60,10 +60,8 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
     duration.ok_or("write a duration such as 30m, 2h or 7d")
 }
 
-pub(crate) fn run(
-    Arguments { command, output, cluster }: &Arguments,
-    machine: &dyn Machine,
-) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
+    let Arguments { command, output, cluster } = arguments;
     cluster.run(machine, async |connection| {
         let overview: Overview = match command {
             Command::Test => return test(&connection, *output).await,
@@ -73,10 +71,7 @@ pub(crate) fn run(
                 connection.post(&format!("{ALERTS}/{}", alerts::SILENCES), &request).await?
             }
         };
-        match output {
-            Output::Json => say!("{}", serde_json::to_string_pretty(&overview)?),
-            Output::Text => print(&overview),
-        }
+        output.print(&overview, print)?;
         if overview.targets.is_empty() {
             eprintln!("warning: {NO_TARGET}");
         }
@@ -87,10 +82,7 @@ pub(crate) fn run(
 async fn test(connection: &Connection, output: Output) -> anyhow::Result<ExitCode> {
     let targets: Vec<TargetStatus> = connection.post(&format!("{ALERTS}/{}", alerts::TEST), &()).await?;
     ensure!(!targets.is_empty(), NO_TARGET);
-    match output {
-        Output::Json => say!("{}", serde_json::to_string_pretty(&targets)?),
-        Output::Text => print_targets(&targets, "sent"),
-    }
+    output.print(&targets, |targets| print_targets(targets, "sent"))?;
     Ok(if targets.iter().any(|target| target.error.is_some()) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 

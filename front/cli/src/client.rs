@@ -7,11 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
 use corten_platform::connect_socket;
-use futures::{Stream, TryStreamExt};
-use http::{HeaderMap, Method, StatusCode, header};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http::{Method, StatusCode, header};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -36,10 +34,10 @@ impl Client {
     }
 
     /// Starts a request. `path` is not escaped and has no version, as in `/containers/web/start`.
-    pub fn request(&self, method: Method, path: &str) -> Request {
+    fn request(&self, method: Method, path: &str) -> Request {
         let target = format!("/{API_VERSION}{}", utf8_percent_encode(path, ESCAPED_IN_PATHS));
         let head = http::Request::builder().method(method).header(header::HOST, "docker");
-        Request { socket: self.socket.clone(), target, head, body: UnsyncBoxBody::default() }
+        Request { socket: self.socket.clone(), target, head, body: Full::default() }
     }
 
     /// Starts a GET request.
@@ -64,7 +62,7 @@ pub struct Request {
     socket: PathBuf,
     target: String,
     head: http::request::Builder,
-    body: UnsyncBoxBody<Bytes, io::Error>,
+    body: Full<Bytes>,
 }
 
 impl Request {
@@ -86,14 +84,8 @@ impl Request {
 
     /// Sets a JSON body.
     pub fn json(mut self, document: &Value) -> Self {
-        self.body = Full::from(document.to_string()).map_err(|never| match never {}).boxed_unsync();
+        self.body = Full::from(document.to_string());
         self.header("content-type", "application/json")
-    }
-
-    /// Sets a streamed body.
-    pub fn stream(mut self, chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
-        self.body = StreamBody::new(chunks.map_ok(Frame::data)).boxed_unsync();
-        self
     }
 
     /// Sends the request, and returns when the response's headers have arrived. A status of 400 or more is an
@@ -141,18 +133,6 @@ pub struct Response {
 }
 
 impl Response {
-    /// Returns the status code.
-    #[must_use]
-    pub fn status(&self) -> StatusCode {
-        self.inner.status()
-    }
-
-    /// Returns the headers.
-    #[must_use]
-    pub fn headers(&self) -> &HeaderMap {
-        self.inner.headers()
-    }
-
     /// Returns the next bytes of the body, or `None` at its end. Cancel-safe.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>> {
         if self.buffer.is_empty() { self.read().await } else { Ok(Some(self.buffer.split().freeze())) }
@@ -194,21 +174,14 @@ impl Response {
 }
 
 /// An error response. Get it from an `anyhow::Error` with `downcast_ref`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct ApiError {
     /// The status code.
     pub status: StatusCode,
     /// The daemon's message.
     pub message: String,
 }
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for ApiError {}
 
 #[cfg(test)]
 mod tests {

@@ -8,8 +8,7 @@ use anyhow::{Context, bail, ensure};
 use corten_admin_api::config::{Change, Changes, OptionValue, Report, ServerProgress, ServerState, Value};
 use corten_admin_api::files;
 use corten_admin_api::routes::CONFIG;
-use corten_client::{Check, Connection, Wait};
-use tokio::time::Instant;
+use corten_client::{Connection, Wait};
 
 use crate::connection::ClusterOptions;
 use crate::{Machine, Output, printable};
@@ -60,10 +59,8 @@ enum Command {
     },
 }
 
-pub(crate) fn run(
-    Arguments { command, output, cluster }: &Arguments,
-    machine: &dyn Machine,
-) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
+    let Arguments { command, output, cluster } = arguments;
     cluster.run(machine, async |connection| {
         let before: Report = connection.get(CONFIG.path()).await?;
         let (changes, no_wait) = match command {
@@ -100,11 +97,9 @@ pub(crate) fn run(
 }
 
 fn get(report: &Report, key: Option<&str>, output: Output) -> anyhow::Result<()> {
-    match (key.map(|key| find(report, key)).transpose()?, output) {
-        (Some(option), Output::Json) => say!("{}", serde_json::to_string_pretty(option)?),
-        (None, Output::Json) => say!("{}", serde_json::to_string_pretty(report)?),
-        (Some(option), Output::Text) => print_table([option].into_iter()),
-        (None, Output::Text) => print_table(report.options.iter()),
+    match key {
+        Some(key) => output.print(find(report, key)?, |option| print_table([option].into_iter()))?,
+        None => output.print(report, |report| print_table(report.options.iter()))?,
     }
     print_servers(&report.servers);
     Ok(())
@@ -146,31 +141,29 @@ fn assignments(report: &Report, words: &[String]) -> anyhow::Result<Changes> {
 
 /// Waits until no server is updating.
 async fn wait(connection: &Connection, mut report: Report) -> anyhow::Result<Report> {
-    let (revision, mut is_first) = (report.revision, true);
-    let is_applied = async |mut stalled: Duration| {
-        let (mut failure, mut has_changed) = (None, false);
-        if !std::mem::take(&mut is_first) {
-            let started = Instant::now();
-            let response = tokio::time::timeout(REQUEST_TIMEOUT, connection.get::<Report>(CONFIG.path())).await;
-            stalled += started.elapsed();
-            match response.context("the server did not respond").and_then(|response| Ok(response?)) {
-                Ok(next) if next.revision >= revision => (has_changed, report) = (next.servers != report.servers, next),
-                other => failure = other.err(),
-            }
-        }
+    let (revision, mut failure) = (report.revision, None);
+    let mut wait = Wait::new(STALL_TIMEOUT, POLL_INTERVAL);
+    loop {
         let has = |state| report.servers.iter().any(|server| server.state == state);
-        let may_return = has(ServerState::Unreachable) && (has_changed || stalled <= UNREACHABLE_TIME);
-        Ok(match () {
-            () if !has(ServerState::Updating) && !may_return => Check::Done(()),
-            () if has_changed => Check::Progressed,
-            () => Check::Pending(failure.unwrap_or_else(|| anyhow::anyhow!("see `corten status`"))),
-        })
-    };
-    let result = Wait::new(STALL_TIMEOUT, POLL_INTERVAL).until(is_applied).await;
-    result
-        .inspect_err(|_| print_servers(&report.servers))
-        .context("the change is stored, but the servers have not confirmed it")?;
-    Ok(report)
+        if !has(ServerState::Updating) && (!has(ServerState::Unreachable) || wait.elapsed() > UNREACHABLE_TIME) {
+            return Ok(report);
+        }
+        if !wait.pause().await {
+            print_servers(&report.servers);
+            let error = failure.unwrap_or_else(|| anyhow::anyhow!("see `corten status`"));
+            return Err(error.context("the change is stored, but the servers have not confirmed it"));
+        }
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, connection.get::<Report>(CONFIG.path())).await;
+        match response.context("the server did not respond").and_then(|response| Ok(response?)) {
+            Ok(next) if next.revision >= revision => {
+                if next.servers != report.servers {
+                    wait.restart();
+                }
+                (report, failure) = (next, None);
+            }
+            other => failure = other.err(),
+        }
+    }
 }
 
 fn print_table<'a>(options: impl Iterator<Item = &'a OptionValue>) {

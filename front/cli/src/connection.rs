@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use corten_client::{Connection, Resource};
-use kube::config::Kubeconfig;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use crate::runtime::block_on_within;
 use crate::{ClusterDirs, DataDir, Machine, block_on, control, failover, kubeconfig, printable};
 
 /// The time for all requests of a command that uses a kubeconfig in place of this machine's server.
@@ -43,13 +45,13 @@ impl ClusterOptions {
     pub(crate) fn run<T>(
         &self,
         machine: &dyn Machine,
-        command: impl AsyncFnOnce(Connection) -> anyhow::Result<T>,
-    ) -> anyhow::Result<T> {
+        command: impl AsyncFnOnce(Connection) -> Result<T>,
+    ) -> Result<T> {
         block_on(async { command(self.connect(machine).await?).await })
     }
 
     /// Creates a client from the kubeconfig, or else for the control socket of this machine.
-    pub async fn connect(&self, machine: &dyn Machine) -> anyhow::Result<Connection> {
+    pub async fn connect(&self, machine: &dyn Machine) -> Result<Connection> {
         let named = Remote { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() };
         if named.is_given() || self.data_dir.is_none() && !kubeconfig::listed_paths().is_empty() {
             return named.connect().await;
@@ -90,16 +92,14 @@ impl Remote {
     }
 
     /// Connects, and runs `command` to completion.
-    pub fn run<T>(&self, command: impl AsyncFnOnce(&Connection) -> anyhow::Result<T>) -> anyhow::Result<T> {
-        block_on(async {
-            tokio::time::timeout(TIMEOUT, command(&self.connect().await?)).await.context("the request timed out")?
-        })
+    pub fn run<T>(&self, command: impl AsyncFnOnce(&Connection) -> Result<T>) -> Result<T> {
+        block_on_within(TIMEOUT, async { command(&self.connect().await?).await })
     }
 
     /// Creates a client from the kubeconfig.
-    pub async fn connect(&self) -> anyhow::Result<Connection> {
+    pub async fn connect(&self) -> Result<Connection> {
         let kubeconfig = kubeconfig::read(self.kubeconfig.as_deref())?;
-        connect(kubeconfig, self.context.clone()).await.context("cannot use the kubeconfig")
+        Box::pin(failover::connect(kubeconfig, self.context.clone())).await.context("cannot use the kubeconfig")
     }
 }
 
@@ -128,18 +128,31 @@ impl ServerOptions {
         &self,
         machine: &dyn Machine,
         timeout: Duration,
-        command: impl AsyncFnOnce(&Connection, &str) -> anyhow::Result<T>,
-    ) -> anyhow::Result<T> {
+        command: impl AsyncFnOnce(&Connection, &str) -> Result<T>,
+    ) -> Result<T> {
         if self.is_remote(machine) {
             return self
                 .remote
                 .run(async |connection| command(connection, &connection.url().unwrap_or_default()).await);
         }
         let server = machine.running_server(&self.dirs)?;
-        block_on(async {
-            let connection = control::connect(&server.run_dir);
-            tokio::time::timeout(timeout, command(&connection, &server.url)).await.context("the request timed out")?
-        })
+        block_on_within(timeout, async { command(&control::connect(&server.run_dir), &server.url).await })
+    }
+
+    /// Reads one document, on a new connection.
+    pub(crate) fn get<T: DeserializeOwned>(&self, machine: &dyn Machine, timeout: Duration, path: &str) -> Result<T> {
+        self.run(machine, timeout, async |connection, _| Ok(connection.get(path).await?))
+    }
+
+    /// Sends one document on a new connection, and reads the response.
+    pub(crate) fn post<T: DeserializeOwned>(
+        &self,
+        machine: &dyn Machine,
+        timeout: Duration,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T> {
+        self.run(machine, timeout, async |connection, _| Ok(connection.post(path, body).await?))
     }
 }
 
@@ -180,15 +193,8 @@ pub fn has_default_kubeconfig() -> bool {
         || std::env::home_dir().is_some_and(|home| home.join(".kube/config").exists())
 }
 
-async fn connect(kubeconfig: Kubeconfig, context: Option<String>) -> anyhow::Result<Connection> {
-    let servers = failover::listed_servers(&kubeconfig, context.as_deref())?;
-    let config = kubeconfig::config(kubeconfig, context).await?;
-    let (client, server) = Box::pin(failover::connect(config, servers)).await?;
-    Ok(Connection::new(client, Some(server)))
-}
-
 /// Resolves `KIND` or `KIND/NAME`, where `KIND` is any name that kubectl accepts.
-pub(crate) async fn resolve(connection: &Connection, argument: &str) -> anyhow::Result<(Resource, Option<String>)> {
+pub(crate) async fn resolve(connection: &Connection, argument: &str) -> Result<(Resource, Option<String>)> {
     let (kind, name) = argument.split_once('/').map_or((argument, None), |(kind, name)| (kind, Some(name)));
     let is_valid = !kind.is_empty() && name.is_none_or(|name| !name.is_empty() && !name.contains('/'));
     ensure!(is_valid, "{argument:?} is not of the form KIND/NAME, such as deployment/web");

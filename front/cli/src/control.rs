@@ -4,13 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
 use corten_client::Connection;
 use corten_platform::connect_socket;
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
 
-use crate::block_on;
+use crate::runtime::block_on_within;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -22,9 +21,7 @@ pub fn socket(run_dir: &Path) -> PathBuf {
 
 /// Makes requests from a command, with a timeout for all of them together.
 pub fn query<T>(run_dir: &Path, requests: impl AsyncFnOnce(&Connection) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    block_on(async {
-        tokio::time::timeout(TIMEOUT, requests(&connect(run_dir))).await.context("the request timed out")?
-    })
+    block_on_within(TIMEOUT, async { requests(&connect(run_dir)).await })
 }
 
 /// Creates a client of the control socket in `run_dir`. Each request opens its own connection.

@@ -1,22 +1,16 @@
 //! `corten dashboard`.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::bail;
 use corten_admin_api::routes::DASHBOARD;
 use corten_base::{Clock, Timestamp};
-use corten_client::Connection;
-use http::{HeaderMap, HeaderValue, StatusCode};
-use http_body_util::{BodyExt, Limited};
-use kube::client::Body;
+use corten_client::{Connection, RequestError};
+use http::{HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 
 use crate::connection::ClusterOptions;
 use crate::{Machine, Output, printable};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_REASON_BYTES: usize = 4096;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -41,12 +35,9 @@ struct Code {
 }
 
 pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
-    let mut headers = HeaderMap::new();
-    for (name, values) in [("impersonate-user", arguments.user.as_slice()), ("impersonate-group", &arguments.groups)] {
-        for value in values {
-            headers.append(name, value.clone());
-        }
-    }
+    let user = arguments.user.iter().map(|user| ("impersonate-user", user));
+    let headers = user.chain(arguments.groups.iter().map(|group| ("impersonate-group", group)));
+    let request = headers.fold(http::Request::post(DASHBOARD.path()), |head, (name, value)| head.header(name, value));
     let (server, Code { code, expires, user }) = arguments.cluster.run(machine, async |connection| {
         let (server, missing) = match &connection.server {
             Some(url) => (url.to_string(), missing_on_server(&connection).await),
@@ -58,9 +49,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
         if let Some(reason) = missing {
             bail!("{}", printable(reason.trim()));
         }
-        let mut request = http::Request::post(DASHBOARD.path()).body(Vec::new())?;
-        *request.headers_mut() = headers;
-        Ok((server, connection.request(request).await?))
+        Ok((server, connection.request(request.body(Vec::new())?).await?))
     })?;
     let url = format!("{}/ui/#code={}", server.trim_end_matches('/'), printable(&code));
     if arguments.output == Output::Json {
@@ -84,11 +73,10 @@ fn parse_name(text: &str) -> Result<HeaderValue, &'static str> {
 
 /// Returns the server's reason for having no dashboard. Other failures are left to the request for the code.
 async fn missing_on_server(connection: &Connection) -> Option<String> {
-    let reason = async {
-        let response = connection.client.send(http::Request::get("/ui/").body(Body::empty()).ok()?).await.ok();
-        let body = response.filter(|response| response.status() == StatusCode::NOT_IMPLEMENTED)?.into_body();
-        let bytes = Limited::new(body, MAX_REASON_BYTES).collect().await.ok()?.to_bytes();
-        Some(format!("the server's {}", String::from_utf8_lossy(&bytes)))
-    };
-    tokio::time::timeout(TIMEOUT, reason).await.ok()?
+    match connection.stream(Method::GET, "/ui/", &[]).await {
+        Err(RequestError::Unexpected { code: StatusCode::NOT_IMPLEMENTED, text }) => {
+            Some(format!("the server's {text}"))
+        }
+        _ => None,
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use corten_admin_api::routes::SCHEDULING;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::connection::{ServerOptions, is_object_name};
@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
 }
 
 /// A scheduling decision, as served by the scheduler.
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Decision {
     time: String,
@@ -43,7 +43,7 @@ struct Decision {
     nodes: Vec<NodeResult>,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct NodeResult {
     node: String,

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use corten_client::Connection;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::Uri;
+use kube::Client;
 use kube::client::Body;
 use kube::config::Kubeconfig;
-use kube::{Client, Config};
 use tokio::time::{sleep, timeout};
 
 use crate::transport;
@@ -19,7 +20,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_SERVERS: usize = 16;
 
 /// Returns the servers that the cluster of a context lists.
-pub(crate) fn listed_servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> anyhow::Result<Vec<Uri>> {
+fn listed_servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> anyhow::Result<Vec<Uri>> {
     let find = || {
         let cluster = crate::kubeconfig::cluster(kubeconfig, context)?;
         cluster.extensions.as_ref()?.iter().find(|extension| extension.name == corten_pki::SERVERS_EXTENSION)
@@ -35,14 +36,16 @@ pub(crate) fn listed_servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> 
     })
 }
 
-/// Returns a client for a server with a quorum, preferably that of `config`. Without one, it is for a server that
+/// Connects to a server with a quorum, preferably the kubeconfig's own. Without one, it connects to a server that
 /// responds, because that can still report on itself.
-pub(crate) async fn connect(config: Config, mut others: Vec<Uri>) -> anyhow::Result<(Client, Uri)> {
+pub(crate) async fn connect(kubeconfig: Kubeconfig, context: Option<String>) -> anyhow::Result<Connection> {
+    let mut others = listed_servers(&kubeconfig, context.as_deref())?;
+    let config = crate::kubeconfig::config(kubeconfig, context).await?;
     let own = config.cluster_url.clone();
     let client = transport::client(&config)?;
     others.retain(|url| *url != own);
     if others.is_empty() {
-        return Ok((client, own));
+        return Ok(Connection::new(client, Some(own)));
     }
     let mut probes = FuturesUnordered::from_iter([probe(client.clone(), own.clone())]);
     let mut responding = None;
@@ -69,7 +72,7 @@ pub(crate) async fn connect(config: Config, mut others: Vec<Uri>) -> anyhow::Res
     if url != own {
         eprintln!("warning: {own} is unavailable or slow; using {url}");
     }
-    Ok((client, url))
+    Ok(Connection::new(client, Some(url)))
 }
 
 /// Returns whether a server has a quorum; `None` if it does not respond.

@@ -9,11 +9,7 @@ use crate::{Output, printable};
 /// Prints the background jobs of the process that responds.
 pub async fn show(connection: &Connection, output: Output) -> anyhow::Result<()> {
     let jobs: Vec<JobStatus> = connection.get(JOBS.path()).await.map_err(explain)?;
-    match output {
-        Output::Json => say!("{}", serde_json::to_string_pretty(&jobs)?),
-        Output::Text => table(&jobs).iter().for_each(|line| say!("{}", printable(line.trim_end()))),
-    }
-    Ok(())
+    output.print(&jobs, |jobs| table(jobs).iter().for_each(|line| say!("{}", printable(line.trim_end()))))
 }
 
 fn explain(error: RequestError) -> anyhow::Error {

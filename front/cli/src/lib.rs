@@ -54,5 +54,5 @@ pub use client::{ApiError, Client, Request, Response};
 pub use commands::Command;
 pub use corten_client::printable;
 pub use machine::{ClusterDirs, DataDir, LocalServer, Machine};
-pub use output::{Output, confirm, format_size};
+pub use output::{Output, confirm, format_size, table};
 pub use runtime::block_on;

@@ -41,28 +41,23 @@ pub enum Member {
 /// Runs the command.
 pub fn run(command: &Member, machine: &dyn Machine) -> anyhow::Result<()> {
     match command {
-        Member::List { server, output } => list(server, machine, *output),
+        Member::List { server, output } => {
+            output.print(&server.get::<Vec<_>>(machine, LIST_TIMEOUT, MEMBERS.path())?, |members| print(members))
+        }
         Member::Remove { server, name } => remove(server, machine, name),
     }
 }
 
-fn list(server: &ServerOptions, machine: &dyn Machine, output: Output) -> anyhow::Result<()> {
-    let members: Vec<MemberInfo> =
-        server.run(machine, LIST_TIMEOUT, async |connection, _| Ok(connection.get(MEMBERS.path()).await?))?;
-    if output == Output::Json {
-        say!("{}", serde_json::to_string_pretty(&members)?);
-        return Ok(());
-    }
+fn print(members: &[MemberInfo]) {
     let width = members.iter().map(|member| member.name.len()).fold("NAME".len(), usize::max) + 2;
     say!("{:width$}{:18}{:23}{:13}{:18}{:9}PROBLEM", "NAME", "ID", "ADDRESS", "ROLE", "REVISION", "VERSION");
     for MemberInfo { name, id, address, role, revision, version, error } in members {
         let (address, revision) =
             (address.to_string(), revision.map_or("-".to_owned(), |revision| revision.to_string()));
-        let (version, error) = (version.unwrap_or("-".to_owned()), error.unwrap_or_default());
+        let (version, error) = (version.as_deref().unwrap_or("-"), error.as_deref().unwrap_or_default());
         let line = format!("{name:width$}{id:18}{address:23}{role:13}{revision:18}{version:9}{error}");
         say!("{}", line.replace(char::is_control, " ").trim_end());
     }
-    Ok(())
 }
 
 fn remove(server: &ServerOptions, machine: &dyn Machine, name: &str) -> anyhow::Result<()> {
@@ -70,10 +65,8 @@ fn remove(server: &ServerOptions, machine: &dyn Machine, name: &str) -> anyhow::
     let path = format!("{MEMBERS}/{name}");
     let warning = server.run(machine, REMOVE_TIMEOUT, async |connection, _| {
         let warning = last_copies::warning(connection, name).await;
-        connection
-            .json::<IgnoredAny>(Method::DELETE, &path, &[])
-            .await
-            .with_context(|| format!("cannot remove {name}"))?;
+        let removed = connection.json::<IgnoredAny>(Method::DELETE, &path, &[]).await;
+        removed.with_context(|| format!("cannot remove {name}"))?;
         Ok(warning)
     })?;
     say!("removed {name}");

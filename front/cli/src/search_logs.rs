@@ -16,6 +16,7 @@ use http_body_util::BodyExt;
 use serde_json::Value;
 
 use crate::connection::{ClusterOptions, NamespaceOptions, resolve};
+use crate::output::printable_json;
 use crate::{Machine, block_on, printable};
 
 #[derive(Args)]
@@ -201,7 +202,7 @@ impl Printer<'_> {
     fn print(&mut self, record: &Record, out: &mut impl Write) -> io::Result<()> {
         match record {
             Record::Line(line) if self.arguments.common.output == Format::Json => {
-                writeln!(out, "{}", escape_json_controls(&serde_json::to_string(line)?))?;
+                writeln!(out, "{}", printable_json(&serde_json::to_string(line)?))?;
             }
             Record::Line(Line { time, namespace, pod, container, text, deleted, context, adjacent, .. }) => {
                 let prefix =
@@ -230,15 +231,6 @@ impl Printer<'_> {
         }
         Ok(())
     }
-}
-
-/// JSON leaves DEL and the C1 controls unescaped, and terminals interpret the latter.
-fn escape_json_controls(json: &str) -> String {
-    let mut escaped = String::with_capacity(json.len());
-    for c in json.chars() {
-        if c.is_control() { escaped.push_str(&format!("\\u{:04x}", u32::from(c))) } else { escaped.push(c) }
-    }
-    escaped
 }
 
 fn parse_context(text: &str) -> Result<usize, String> {

@@ -145,17 +145,16 @@ async fn list(connection: &Connection, secrets: &Api<Secret>, output: Output) ->
         Some(Listed { id: field(format::ID_KEY)?, expires: field(format::EXPIRATION_KEY), description, server })
     };
     let tokens: Vec<Listed> = all.iter().filter_map(describe).collect();
-    if output == Output::Json {
-        say!("{}", serde_json::to_string_pretty(&tokens)?);
-        return Ok(());
-    }
+    output.print(&tokens, |tokens| print(tokens))
+}
+
+fn print(tokens: &[Listed]) {
     say!("{:8}{:22}DESCRIPTION", "ID", "EXPIRES");
-    for Listed { id, expires, description, server } in &tokens {
+    for Listed { id, expires, description, server } in tokens {
         let kind = if *server { "(adds servers) " } else { "" };
         let line = format!("{id:8}{:22}{kind}{description}", expires.as_deref().unwrap_or("never"));
         say!("{}", line.replace(char::is_control, " ").trim_end());
     }
-    Ok(())
 }
 
 async fn delete(connection: &Connection, secrets: &Api<Secret>, tokens: &[String]) -> anyhow::Result<()> {
@@ -167,12 +166,8 @@ async fn delete(connection: &Connection, secrets: &Api<Secret>, tokens: &[String
     for id in ids {
         match secrets.delete(&format::secret_name(id), &DeleteParams::default()).await {
             Err(kube::Error::Api(status)) if status.code == 404 => missing.push(id),
-            result => {
-                result
-                    .map_err(|error| connection.explain(error))
-                    .with_context(|| format!("cannot delete the token {id}"))?;
-                say!("deleted {id}");
-            }
+            Err(error) => return Err(connection.explain(error)).context(format!("cannot delete the token {id}")),
+            Ok(_) => say!("deleted {id}"),
         }
     }
     ensure!(missing.is_empty(), "no such token: {}; `corten token list` shows the tokens", missing.join(", "));

@@ -127,7 +127,10 @@ pub(crate) fn run(command: &Command, machine: &dyn Machine) -> anyhow::Result<Ex
         report(&outcome, &format!("{done} {name}"))
     };
     match command {
-        Command::List { cluster, output } => list(cluster, machine, *output).map(|()| ExitCode::SUCCESS),
+        Command::List { cluster, output } => {
+            let users: Vec<User> = cluster.get(machine, TIMEOUT, USERS.path())?;
+            output.print(&users, |users| print(users)).map(|()| ExitCode::SUCCESS)
+        }
         Command::Add { user, roles, credential } => {
             change(user, "added", &|url| Action::Add { grants: roles.grants(), kubeconfig: credential.request(url) })
         }
@@ -174,23 +177,16 @@ fn make_output_private() -> std::io::Result<()> {
     if output.metadata()?.is_file() { output.set_permissions(PermissionsExt::from_mode(0o600)) } else { Ok(()) }
 }
 
-fn list(cluster: &ServerOptions, machine: &dyn Machine, output: Output) -> anyhow::Result<()> {
-    let users: Vec<User> =
-        cluster.run(machine, TIMEOUT, async |connection, _| Ok(connection.get(USERS.path()).await?))?;
-    if output == Output::Json {
-        say!("{}", serde_json::to_string_pretty(&users)?);
-        return Ok(());
-    }
+fn print(users: &[User]) {
     let width = users.iter().map(|user| user.name.len()).fold("NAME".len(), usize::max) + 2;
     say!("{:width$}{:11}{:22}ROLES", "NAME", "STATUS", "UNTIL");
     for User { name, status, expires, revoked, grants } in users {
-        let until = expires.or(revoked).map(|time| format!("{time:.0}")).unwrap_or_default();
-        let describe = |Grant { namespace, role }| match namespace {
+        let until = expires.or(*revoked).map(|time| format!("{time:.0}")).unwrap_or_default();
+        let describe = |Grant { namespace, role }: &Grant| match namespace {
             Some(namespace) => format!("{role} in {namespace}"),
             None => format!("{role} cluster-wide"),
         };
-        let roles = grants.into_iter().map(describe).collect::<Vec<_>>().join(", ");
+        let roles = grants.iter().map(describe).collect::<Vec<_>>().join(", ");
         say!("{}", printable(format!("{name:width$}{status:11}{until:22}{roles}").trim_end()));
     }
-    Ok(())
 }

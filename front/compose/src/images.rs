@@ -1,11 +1,11 @@
 //! The interface to this machine's builder and image store, and to registries.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
 use std::path::{Component, Path, PathBuf};
 
 use async_trait::async_trait;
+use corten_cli::build;
 
 /// Size limit for a file that is read from an image.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -15,9 +15,6 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 pub trait Registries {
     /// Returns the registry of an image as `HOST` or `HOST:PORT`; `None` if the name is invalid.
     fn host_of(&self, image: &str) -> Option<String>;
-
-    /// Returns the credentials of `docker login` for a registry, as an entry of `auths` in Docker's `config.json`.
-    fn login(&self, host: &str) -> anyhow::Result<Option<serde_json::Value>>;
 
     /// Returns the digest that an image has in its registry now.
     async fn resolve(&self, image: &str) -> anyhow::Result<String>;
@@ -36,20 +33,7 @@ pub trait Images {
     async fn pull_from_cluster(&self, name: &str) -> anyhow::Result<()>;
 
     /// Builds and tags an image, and returns its ID.
-    async fn build(&self, request: &BuildRequest) -> anyhow::Result<String>;
-}
-
-/// The images that a namespace builds into the cluster's registry. They have a `pinned` name and no `layers`.
-#[async_trait(?Send)]
-pub trait RemoteImages {
-    /// Looks up the last build with this name.
-    async fn find(&self, namespace: &str, name: &str) -> anyhow::Result<Option<LocalImage>>;
-
-    /// Builds and pushes an image.
-    async fn build(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<LocalImage>;
-
-    /// Builds without a push, and returns the [`LocalImage::config`]. `FROM` means the image that a pod would run.
-    async fn inspect(&self, namespace: &str, request: &BuildRequest) -> anyhow::Result<serde_json::Value>;
+    async fn build(&self, options: &build::Options) -> anyhow::Result<String>;
 }
 
 /// An image in the node's store, or of a remote build.
@@ -69,37 +53,11 @@ pub struct LocalImage {
     pub layers: Vec<PathBuf>,
 }
 
-/// The `build` section of a service, with all paths absolute.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct BuildRequest {
-    /// Directory of the build context, or a URL.
-    pub context: String,
-    /// Path of the Dockerfile. `None` stands for `Dockerfile` in the context.
-    pub dockerfile: Option<PathBuf>,
-    /// Text of the Dockerfile, instead of a file.
-    pub dockerfile_inline: Option<String>,
-    /// Build arguments.
-    pub args: BTreeMap<String, String>,
-    /// Stage to build.
-    pub target: Option<String>,
-    /// Image labels.
-    pub labels: BTreeMap<String, String>,
-    /// Contents of the secrets, by ID.
-    pub secrets: BTreeMap<String, Vec<u8>>,
-    /// Named contexts: a directory, or a URL such as `docker-image://NAME`.
-    pub additional_contexts: BTreeMap<String, String>,
-    /// Entries for `/etc/hosts`, as `HOST=ADDRESS`.
-    pub extra_hosts: Vec<String>,
-    /// Network mode of `RUN` instructions.
-    pub network: Option<String>,
-    /// The architecture of a remote build; `None` for that of any node.
-    pub architecture: Option<String>,
-    /// Ignores the build cache.
-    pub no_cache: bool,
-    /// Pulls base images even if they are present.
-    pub pull: bool,
-    /// Names of the result. The first is the service's image.
-    pub tags: Vec<String>,
+/// The result of a remote build is in the cluster's registry, and has no layers here.
+impl From<build::Image> for LocalImage {
+    fn from(build::Image { id, reference, architecture, config, .. }: build::Image) -> Self {
+        Self { id, pinned: Some(reference), architecture: Some(architecture), config, ..Self::default() }
+    }
 }
 
 impl LocalImage {

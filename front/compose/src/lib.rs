@@ -9,12 +9,8 @@
 //! Architecture invariant: the cluster holds all state, so only the commands that translate or build a service need the
 //! files.
 
-/// Prints a line to standard output. Write errors, such as a pipe closed by `head`, are ignored.
-macro_rules! say {
-    ($($text:tt)*) => {{
-        let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", format_args!($($text)*)));
-    }};
-}
+#[macro_use(say)]
+extern crate corten_cli;
 
 mod cluster;
 mod commands;
@@ -28,5 +24,5 @@ mod translate;
 
 pub use commands::deploy::{Arguments as DeployArguments, run as deploy};
 pub use commands::{Arguments, Connection, DockerApi, Host, run};
-pub use images::{BuildRequest, Images, LocalImage, Registries, RemoteImages};
+pub use images::{Images, LocalImage, Registries};
 pub use load::check::check_file;

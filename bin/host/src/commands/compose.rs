@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use corten_api::api::core::v1::Node;
 use corten_cli::connection::ClusterOptions;
 use corten_client::Api;
-use corten_common::compose::{self, Command, ExternalRegistries, build_options, with_login};
-use corten_compose::{BuildRequest, Connection, Host, Images, LocalImage};
+use corten_common::compose::{self, Command, ExternalRegistries, with_login};
+use corten_compose::{Connection, Host, Images, LocalImage};
 use corten_config::Settings;
 use corten_image::{ImageRef, ImageStore, Origin, PullOptions};
 use corten_roles::options::registries;
@@ -139,7 +139,7 @@ impl Images for NodeImages {
         Ok(())
     }
 
-    async fn build(&self, request: &BuildRequest) -> anyhow::Result<String> {
-        corten_cli::build(&corten_cli::Client::new(self.settings.paths.docker_socket()), &build_options(request)).await
+    async fn build(&self, options: &corten_cli::build::Options) -> anyhow::Result<String> {
+        corten_cli::build(&corten_cli::Client::new(self.settings.paths.docker_socket()), options).await
     }
 }

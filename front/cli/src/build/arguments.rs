@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -104,7 +104,7 @@ impl Arguments {
             std::fs::write(path, &id).with_context(|| format!("cannot write {}", path.display()))?;
         }
         if options.progress == Progress::Quiet {
-            let _ = writeln!(std::io::stdout(), "{id}");
+            say!("{id}");
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -34,10 +34,7 @@ pub(crate) enum Certificate {
 pub(crate) fn run(command: &Certificate, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
     match command {
         Certificate::RotateCa(arguments) => rotate::run(arguments, machine)?,
-        Certificate::Status { server, output: Output::Text } => report::status(&progress(server, machine)?),
-        Certificate::Status { server, output: Output::Json } => {
-            say!("{}", serde_json::to_string_pretty(&progress(server, machine)?)?);
-        }
+        Certificate::Status { server, output } => output.print(&progress(server, machine)?, report::status)?,
         Certificate::UpdateKubeconfig(arguments) => kubeconfig::run(arguments)?,
     }
     Ok(ExitCode::SUCCESS)
@@ -45,5 +42,5 @@ pub(crate) fn run(command: &Certificate, machine: &dyn Machine) -> anyhow::Resul
 
 /// Connects anew each time, because the server restarts and its kubeconfig changes.
 fn progress(server: &ServerOptions, machine: &dyn Machine) -> anyhow::Result<Progress> {
-    server.run(machine, REQUEST_TIMEOUT, async |connection, _| Ok(connection.get(CA_ROTATION.path()).await?))
+    server.get(machine, REQUEST_TIMEOUT, CA_ROTATION.path())
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use corten_admin_api::ca_rotation::{Advance, Dependent, Hold, Progress, Stage};
 use corten_admin_api::routes::CA_ROTATION;
-use corten_client::{Check, Wait};
+use corten_client::Wait;
 
 use super::{REQUEST_TIMEOUT, progress, report};
 use crate::connection::ServerOptions;
@@ -74,44 +74,45 @@ impl Arguments {
         let observes = position.stage == Stage::Renew && !self.force && !pauses;
         let observation = if observes { self.observe } else { Duration::ZERO };
         let mut named = Vec::new();
-        let mut response = Some(Ok(first));
-        // The check applies the timeout itself, because with --force it then continues.
-        Wait::new(Duration::MAX, POLL_INTERVAL).until_blocking(|elapsed| {
-            let is_late = elapsed > self.timeout.max(observation);
-            let mut current = match response.take().unwrap_or_else(|| progress(&self.server, machine)) {
-                Ok(current) if current.position != position => return Ok(Check::Done(Some(current))),
-                Ok(current) => current,
-                Err(error) if is_late => {
-                    return Err(error.context("the rotation is unfinished: repeat the command on a server"));
-                }
-                Err(error) => return Ok(Check::Pending(error)),
-            };
+        let mut response = Ok(first);
+        // The loop applies the timeout itself, because with --force it then continues.
+        let mut wait = Wait::new(Duration::MAX, POLL_INTERVAL);
+        loop {
+            let is_late = wait.elapsed() > self.timeout.max(observation);
             let holds = |dependent: &Dependent| match dependent.hold {
                 Hold::Required => true,
                 Hold::Following => !(self.force && is_late),
                 Hold::Optional => !(self.force || pauses),
             };
-            let error = stopped(&current);
-            if !current.dependents.iter().any(holds) && elapsed >= observation {
-                if pauses {
-                    report::dependents("The next stage waits for:", &current.dependents);
-                    return Ok(Check::Done(None));
+            match response {
+                Ok(current) if current.position != position => return Ok(Some(current)),
+                Ok(current) if !current.dependents.iter().any(holds) && wait.elapsed() >= observation => {
+                    if pauses {
+                        report::dependents("The next stage waits for:", &current.dependents);
+                        return Ok(None);
+                    }
+                    report::dependents("Leaving behind:", &current.dependents);
+                    response = self.advance(&current, machine);
+                    if !response.as_ref().is_ok_and(|next| next.position != position) {
+                        wait.pause_blocking();
+                    }
+                    continue;
                 }
-                report::dependents("Leaving behind:", &current.dependents);
-                match self.advance(&current, machine) {
-                    Ok(next) if next.position != position => return Ok(Check::Done(Some(next))),
-                    other => response = Some(other),
+                Ok(current) if is_late => {
+                    report::dependents("Not ready:", &current.dependents);
+                    return Err(stopped(&current));
                 }
-            } else if is_late {
-                report::dependents("Not ready:", &current.dependents);
-                return Err(error);
-            } else if !self.force && !pauses {
-                current.dependents.retain(|found| found.hold == Hold::Optional && !named.contains(&found.name));
-                report::dependents("Waiting for:", &current.dependents);
-                named.extend(current.dependents.into_iter().map(|found| found.name));
+                Ok(mut current) if !self.force && !pauses => {
+                    current.dependents.retain(|found| found.hold == Hold::Optional && !named.contains(&found.name));
+                    report::dependents("Waiting for:", &current.dependents);
+                    named.extend(current.dependents.into_iter().map(|found| found.name));
+                }
+                Err(error) if is_late => bail!("the rotation is unfinished: repeat the command on a server: {error:#}"),
+                _ => {}
             }
-            Ok(Check::Pending(error))
-        })
+            wait.pause_blocking();
+            response = progress(&self.server, machine);
+        }
     }
 
     /// A rotation that is already beyond `--until` does not advance either.
@@ -122,9 +123,7 @@ impl Arguments {
 
     fn advance(&self, current: &Progress, machine: &dyn Machine) -> anyhow::Result<Progress> {
         let request = Advance { from: current.position, force: self.force };
-        self.server.run(machine, REQUEST_TIMEOUT, async |connection, _| {
-            Ok(connection.post(CA_ROTATION.path(), &request).await?)
-        })
+        self.server.post(machine, REQUEST_TIMEOUT, CA_ROTATION.path(), &request)
     }
 }
 

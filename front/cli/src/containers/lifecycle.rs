@@ -6,7 +6,7 @@ use anyhow::Result;
 use futures::{StreamExt, stream};
 use http::StatusCode;
 
-use super::{container_path, output};
+use super::container_path;
 use crate::{ApiError, Client};
 
 const MAX_PARALLEL_REQUESTS: usize = 50;
@@ -69,7 +69,7 @@ async fn for_each(names: &[String], action: impl AsyncFn(&str) -> Result<bool>) 
     let (mut results, mut code) = (results.buffered(MAX_PARALLEL_REQUESTS), ExitCode::SUCCESS);
     while let Some((name, result)) = results.next().await {
         match result {
-            Ok(true) => output::print(name),
+            Ok(true) => say!("{name}"),
             Ok(false) => {}
             Err(error) => {
                 eprintln!("error: {error:#}");

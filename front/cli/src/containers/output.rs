@@ -69,11 +69,6 @@ impl Output {
     }
 }
 
-/// Prints a line of a command's result. A closed pipe is not an error.
-pub(super) fn print(line: &str) {
-    let _ = writeln!(io::stdout(), "{line}");
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

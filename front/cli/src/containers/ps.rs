@@ -4,7 +4,6 @@ use anyhow::Result;
 use corten_base::Clock;
 use serde_json::Value;
 
-use super::output;
 use crate::Client;
 
 const HEADINGS: [&str; 7] = ["CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES"];
@@ -38,26 +37,18 @@ impl Ps {
     pub async fn run(&self, client: &Client) -> Result<()> {
         let containers: Vec<Value> = client.get("/containers/json").query("all", self.all).send().await?.json().await?;
         if self.quiet {
-            containers.iter().for_each(|container| output::print(&short_id(text(container, "Id"))));
+            containers.iter().for_each(|container| say!("{}", short_id(text(container, "Id"))));
         } else if self.output == Format::Json {
-            output::print(&serde_json::to_string_pretty(&containers)?);
+            say!("{}", serde_json::to_string_pretty(&containers)?);
         } else {
-            output::print(&table(&containers, Clock::system().now().as_second()));
+            say!("{}", table(&containers, Clock::system().now().as_second()));
         }
         Ok(())
     }
 }
 
 fn table(containers: &[Value], now: i64) -> String {
-    let rows = containers.iter().map(|container| row(container, now));
-    let rows: Vec<_> = [HEADINGS.map(str::to_owned)].into_iter().chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: [usize; HEADINGS.len()] = std::array::from_fn(width);
-    let line = |row: &[String; HEADINGS.len()]| {
-        let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        cells.join("   ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    crate::table(HEADINGS, containers.iter().map(|container| row(container, now)), 3)
 }
 
 fn row(container: &Value, now: i64) -> [String; HEADINGS.len()] {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::attach::{Session, Streams};
 use super::values::{self, Environment, Ports};
-use super::{exit_code, output, pull};
+use super::{exit_code, pull};
 use crate::{ApiError, Client};
 
 /// Exit codes for a container that did not run.
@@ -131,7 +131,7 @@ impl Run {
             started
         };
         if self.detach {
-            output::print(id);
+            say!("{id}");
             return start().await.map(|_| ExitCode::SUCCESS);
         }
         let session = Session::new(client, &path, self.streams)?;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use corten_admin_api::routes::HISTORY;
+use corten_api::json::items;
 use corten_client::Connection;
 use http::Method;
 use serde_json::Value;
@@ -41,11 +42,10 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
     let (page, namespace) = arguments.cluster.run(machine, async |connection| fetch(arguments, &connection).await)?;
-    let items = page["items"].as_array().map_or(&[][..], Vec::as_slice);
-    let errors = page["errors"].as_array().map_or(&[][..], Vec::as_slice);
+    let (items, errors) = (items(&page["items"]), items(&page["errors"]));
     let is_complete = errors.iter().all(|error| error["gap"] == true);
     if arguments.output == Output::Json {
-        say!("{}", render::json(&page)?);
+        say!("{}", render::json(&page));
     } else {
         let style = Style::detect(arguments.full);
         let entries: Vec<String> = items.iter().map(|item| render::entry(item, namespace.is_none(), style)).collect();

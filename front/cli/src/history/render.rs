@@ -4,9 +4,11 @@ use std::fmt::Write;
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use corten_api::json::items;
 use serde_json::Value;
 use similar::{ChangeTag, TextDiff};
 
+use crate::output::printable_json;
 use crate::printable;
 
 /// Longer pairs of values are shown one above the other.
@@ -43,17 +45,9 @@ pub(super) fn text(value: &Value) -> String {
     printable(value.as_str().unwrap_or_default()).into_owned()
 }
 
-/// Returns JSON that is safe for a terminal. serde_json itself escapes only the ASCII controls.
-pub(super) fn json(document: &Value) -> serde_json::Result<String> {
-    let mut safe = String::new();
-    for c in serde_json::to_string_pretty(document)?.chars() {
-        if c >= '\x7f' && printable(c.encode_utf8(&mut [0; 4])).len() != c.len_utf8() {
-            let _ = write!(safe, "\\u{:04x}", u32::from(c));
-        } else {
-            safe.push(c);
-        }
-    }
-    Ok(safe)
+/// Returns JSON that is safe for a terminal.
+pub(super) fn json(document: &Value) -> String {
+    printable_json(&format!("{document:#}"))
 }
 
 pub(super) fn object(reference: &Value, with_namespace: bool) -> String {
@@ -79,7 +73,7 @@ pub(super) fn entry(item: &Value, with_namespace: bool, style: Style) -> String 
 }
 
 pub(super) fn changes(changes: &Value, style: Style) -> String {
-    let lines: Vec<Line> = changes.as_array().into_iter().flatten().flat_map(change).collect();
+    let lines: Vec<Line> = items(changes).iter().flat_map(change).collect();
     let shown = if style.full { lines.len() } else { lines.len().min(MAX_LINES) };
     let mut out = String::new();
     for (sign, line) in &lines[..shown] {

@@ -52,7 +52,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
             _ => ("changes", "Changed"),
         };
         if is_json && (is_empty || arguments.dry_run) {
-            say!("{}", render::json(&preview)?);
+            say!("{}", render::json(&preview));
         } else if is_empty {
             say!("Nothing to undo: {object} already has the values from before revision {revision}.");
         } else if !is_json {
@@ -80,7 +80,7 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
         let result: Value = connection.json(Method::POST, &path, &query).await?;
         let is_complete = contents::is_complete(&result);
         if is_json {
-            say!("{}", render::json(&result)?);
+            say!("{}", render::json(&result));
         } else if is_complete && result["contents"] == preview["contents"] {
             say!("{done} {object}.");
         } else {

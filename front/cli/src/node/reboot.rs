@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{bail, ensure};
 use corten_admin_api::reboots::{Reboots, Request, Step};
 use corten_admin_api::routes::REBOOTS;
-use corten_client::{Check, Wait};
+use corten_client::Wait;
 use http::Method;
 use serde::de::IgnoredAny;
 
@@ -44,34 +44,36 @@ pub(crate) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<()> {
     let Arguments { names, timeout, force, cluster, .. } = arguments;
-    let get =
-        || cluster.run(machine, REQUEST_TIMEOUT, async |connection, _| Ok(connection.get(REBOOTS.path()).await?));
+    let get = || cluster.get(machine, REQUEST_TIMEOUT, REBOOTS.path());
     if arguments.cancel {
         let _: IgnoredAny = cluster
             .run(machine, REQUEST_TIMEOUT, async |it, _| Ok(it.json(Method::DELETE, REBOOTS.path(), &[]).await?))?;
         say!("Cancelled. A reboot that has begun continues.");
         return Ok(());
     }
-    let first: Reboots = if arguments.status {
+    let mut reboots: Reboots = if arguments.status {
         get()?
     } else {
         let request = Request { nodes: names.clone(), timeout_seconds: timeout.as_secs(), force: *force };
-        let started: Reboots =
-            cluster.run(machine, REQUEST_TIMEOUT, async |it, _| Ok(it.post(REBOOTS.path(), &request).await?))?;
+        let started: Reboots = cluster.post(machine, REQUEST_TIMEOUT, REBOOTS.path(), &request)?;
         say!("Rebooting {}. This continues without the command.", printable(&started.remaining.join(", ")));
         started
     };
-    let (mut first, mut printed) = (Some(first), None);
-    let reboots = Wait::new(*timeout, POLL_INTERVAL).until_blocking(|_| match first.take().map_or_else(get, Ok) {
-        Ok(reboots) if reboots.is_active() => {
-            if let Some(line) = describe(&reboots).filter(|line| Some(line) != printed.as_ref()) {
-                say!("  {}", printable(printed.insert(line)));
-            }
-            Ok(Check::Progressed)
+    let mut printed = None;
+    let mut wait = Wait::new(POLL_INTERVAL.max(*timeout), POLL_INTERVAL);
+    while reboots.is_active() {
+        if let Some(line) = describe(&reboots).filter(|line| Some(line) != printed.as_ref()) {
+            say!("  {}", printable(printed.insert(line)));
         }
-        Ok(reboots) => Ok(Check::Done(reboots)),
-        Err(error) => Ok(Check::Pending(anyhow!("{error:#}\nhint: see `corten node reboot --status`"))),
-    })?;
+        let has_time = wait.pause_blocking();
+        match get() {
+            Ok(current) => {
+                reboots = current;
+                wait.restart();
+            }
+            Err(error) => ensure!(has_time, "{error:#}\nhint: see `corten node reboot --status`"),
+        }
+    }
     match &reboots.done[..] {
         [] => say!("No node has been rebooted."),
         done => say!("Rebooted {}.", printable(&done.join(", "))),

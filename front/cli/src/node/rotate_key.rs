@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use corten_api::api::core::v1::Node;
 use corten_api::node_network::{PUBLIC_KEY_ANNOTATION, RETIRED_KEY_ANNOTATION, annotation};
-use corten_client::{Api, Check, Wait};
+use corten_client::{Api, Wait};
 use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
@@ -68,12 +68,15 @@ pub(super) fn run(Arguments { names, all, cluster }: &Arguments, machine: &dyn M
 async fn rotate(api: &Api<Node>, name: &str, key: &str) -> anyhow::Result<bool> {
     let patch = Patch::Merge(json!({"metadata": {"annotations": {RETIRED_KEY_ANNOTATION: key}}}));
     api.patch(name, &PatchParams::default(), &patch).await?;
-    let is_replaced = async |_| {
-        let node = api.get(name).await?;
-        let has_new_key = annotation(&node, PUBLIC_KEY_ANNOTATION).is_some_and(|current| current != key);
-        anyhow::Ok(if has_new_key { Check::Done(true) } else { Check::Pending(anyhow!("it has the old key")) })
+    let replaced = async {
+        let mut wait = Wait::new(NODE_TIMEOUT, POLL_INTERVAL);
+        while annotation(&api.get(name).await?, PUBLIC_KEY_ANNOTATION).is_none_or(|current| current == key) {
+            if !wait.pause().await {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     };
-    // The timeout also ends a request that hangs.
-    let mut wait = Wait::new(Duration::MAX, POLL_INTERVAL);
-    tokio::time::timeout(NODE_TIMEOUT, wait.until(is_replaced)).await.unwrap_or(Ok(false))
+    // This also ends a request that hangs.
+    tokio::time::timeout(NODE_TIMEOUT, replaced).await.unwrap_or(Ok(false))
 }

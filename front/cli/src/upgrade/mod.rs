@@ -7,10 +7,10 @@ use std::io::Read;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use corten_admin_api::routes::UPGRADE;
-use corten_admin_api::upgrades::{FILES, PART_BYTES, Progress, Proposal, Request, State};
-use corten_client::{Check, Connection, Wait};
+use corten_admin_api::upgrades::{FILES, PART_BYTES, Progress, Proposal, Request, State, Upgrade};
+use corten_client::{Connection, Wait};
 use corten_release::Artifact;
 
 use crate::connection::ClusterOptions;
@@ -77,7 +77,8 @@ pub(crate) async fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow:
             None => return Ok(ExitCode::SUCCESS),
         },
     };
-    arguments.follow(connection, progress, machine).await.map(|()| ExitCode::SUCCESS)
+    report::summary(&arguments.follow(connection, progress, machine).await?);
+    Ok(ExitCode::SUCCESS)
 }
 
 impl Arguments {
@@ -117,17 +118,16 @@ impl Arguments {
 
     /// Waits for the checks of all nodes that are online.
     async fn check(&self, connection: &Connection, id: u64) -> anyhow::Result<Proposal> {
-        let has_all_checks = async |_| {
+        let mut wait = Wait::new(CHECK_TIMEOUT, POLL_INTERVAL);
+        let proposal = loop {
             let proposal = connection.get::<Progress>(UPGRADE.path()).await?.proposal.filter(|found| found.id == id);
             let proposal = proposal.context("someone has proposed another release in the meantime")?;
-            Ok(match &proposal.waiting[..] {
-                [] => Check::Done(proposal),
-                nodes => {
-                    Check::Pending(anyhow!("no response from {}: see the log there", printable(&nodes.join(", "))))
-                }
-            })
+            if proposal.waiting.is_empty() {
+                break proposal;
+            }
+            let waiting = proposal.waiting.join(", ");
+            ensure!(wait.pause().await, "no response from {}: see the log there", printable(&waiting));
         };
-        let proposal = Wait::new(CHECK_TIMEOUT, POLL_INTERVAL).until(has_all_checks).await?;
         ensure!(proposal.refusals.is_empty(), "the upgrade is refused:{}", report::lines(&proposal.refusals));
         if !proposal.faults.is_empty() {
             let faults = report::lines(&proposal.faults);
@@ -139,8 +139,8 @@ impl Arguments {
     }
 
     /// Prints the changes until the upgrade has settled.
-    async fn follow(&self, connection: Connection, first: Progress, machine: &dyn Machine) -> anyhow::Result<()> {
-        let (mut connection, mut first) = (Some(connection), Some(first));
+    async fn follow(&self, connection: Connection, first: Progress, machine: &dyn Machine) -> anyhow::Result<Upgrade> {
+        let mut connection = Some(connection);
         let mut fetch = async || {
             // After a failure, it connects again, and may choose another server.
             let current = match connection.take() {
@@ -152,27 +152,32 @@ impl Arguments {
             anyhow::Ok(progress)
         };
         let mut changes = report::Changes::default();
-        let has_settled = async |_| {
-            let response = if let Some(first) = first.take() { Ok(first) } else { fetch().await };
-            let upgrade = match response {
-                Ok(progress) => progress.upgrade.context("the cluster has been restored, and knows of no upgrade")?,
-                Err(error) => return Ok(Check::Pending(anyhow!("{error:#}\nhint: {STATUS_HINT}"))),
+        let mut wait = Wait::new(STALL_TIMEOUT, POLL_INTERVAL);
+        let mut response = Ok(first);
+        loop {
+            let obstacle = match response {
+                Ok(progress) => {
+                    let upgrade = progress.upgrade.context("the cluster has been restored, and knows of no upgrade")?;
+                    if changes.print(&upgrade) {
+                        wait.restart();
+                    }
+                    let cause = printable(upgrade.cause.as_deref().unwrap_or("a node does not report"));
+                    match upgrade.state {
+                        State::Stopped => bail!("the upgrade has stopped: {cause}\nhint: {}", report::STOPPED_HINT),
+                        state if state.is_settled() => return Ok(upgrade),
+                        _ => format!("still waiting: {cause}"),
+                    }
+                }
+                Err(error) => format!("{error:#}"),
             };
-            let has_changed = changes.print(&upgrade);
-            let cause = printable(upgrade.cause.as_deref().unwrap_or("a node does not report"));
-            Ok(match upgrade.state {
-                State::Stopped => bail!("the upgrade has stopped: {cause}\nhint: {}", report::STOPPED_HINT),
-                state if state.is_settled() => Check::Done(upgrade),
-                _ if has_changed => Check::Progressed,
-                _ => Check::Pending(anyhow!("still waiting: {cause}\nhint: {STATUS_HINT}")),
-            })
-        };
-        report::summary(&Wait::new(STALL_TIMEOUT, POLL_INTERVAL).until(has_settled).await?);
-        Ok(())
+            ensure!(
+                wait.pause().await,
+                "{obstacle}\nhint: the cluster continues by itself; see `corten upgrade status`"
+            );
+            response = fetch().await;
+        }
     }
 }
-
-const STATUS_HINT: &str = "the cluster continues by itself; see `corten upgrade status`";
 
 async fn post(connection: &Connection, request: &Request) -> anyhow::Result<Progress> {
     Ok(connection.post(UPGRADE.path(), request).await?)

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use corten_admin_api::routes::REPOSITORIES;
 use corten_api::api::core::v1::ConfigMap;
 use corten_api::meta::{APIGroupList, APIResourceList, ListMeta, ObjectMeta};
@@ -73,14 +73,8 @@ struct ImageLocation {
 
 impl Cluster {
     pub(crate) fn new(api: Connection, scope: Scope) -> Self {
-        Self {
-            api,
-            namespace: scope.namespace.clone(),
-            project: scope.project.clone(),
-            scope,
-            is_namespace_new: Arc::default(),
-            expiry: Arc::default(),
-        }
+        let (namespace, project) = (scope.namespace.clone(), scope.project.clone());
+        Self { api, namespace, project, scope, is_namespace_new: Arc::default(), expiry: Arc::default() }
     }
 
     /// Returns the Job whose deletion removes the project, if that is a preview. It is read once.
@@ -133,12 +127,28 @@ impl Cluster {
         optional(response).with_context(|| format!("cannot read {} {name}", kind.name()))
     }
 
+    /// Like [`Self::get`], but fails if the object is not part of the project.
+    pub(crate) async fn get_own(&self, kind: Kind, name: &str) -> anyhow::Result<Option<Object>> {
+        let object = self.get(kind, name).await?;
+        let is_own = object.as_ref().is_none_or(|object| object.label(names::PROJECT) == self.project);
+        ensure!(
+            is_own,
+            "{} {name} exists in namespace {}, and is not part of the project",
+            kind.name(),
+            self.namespace
+        );
+        Ok(object)
+    }
+
     /// Lists the project's objects of these kinds.
     pub(crate) async fn list(&self, kinds: &[Kind]) -> anyhow::Result<Vec<Object>> {
-        let list = async |&kind: &Kind| {
-            self.search(kind, Some(&self.namespace), &ListParams::default().labels(&self.selector(kind))).await
-        };
-        Ok(concurrently(kinds.iter().map(list)).await?.into_iter().flat_map(|(objects, _)| objects).collect())
+        let list = async |&kind: &Kind| self.select(kind, &ListParams::default().labels(&self.selector(kind))).await;
+        Ok(concurrently(kinds.iter().map(list)).await?.into_iter().flatten().collect())
+    }
+
+    /// Lists objects of any owner in the project's namespace.
+    pub(crate) async fn select(&self, kind: Kind, params: &ListParams) -> anyhow::Result<Vec<Object>> {
+        Ok(self.search(kind, Some(&self.namespace), params).await?.0)
     }
 
     /// Lists objects of any owner. Returns the resource version too.
@@ -151,7 +161,7 @@ impl Cluster {
         let request = Request::new(kind.path(namespace)).list(params)?;
         let list: List<Value> =
             self.api.request(request).await.with_context(|| format!("cannot list {}", kind.plural()))?;
-        let objects = list.items.into_iter().flatten().map(|item| Object::new(with_kind(item, kind)));
+        let objects = list.items.into_iter().flatten().map(|item| Object::of(kind, item));
         Ok((objects.collect::<anyhow::Result<_>>()?, list.metadata.resource_version.unwrap_or_default()))
     }
 
@@ -215,7 +225,7 @@ impl Cluster {
         body["metadata"]["name"] = name.into();
         body["metadata"]["labels"][names::MANAGED_BY] = names::MANAGER.into();
         body["metadata"]["labels"][names::PROJECT] = self.project.as_str().into();
-        Object::new(with_kind(body, kind))
+        Object::of(kind, body)
     }
 
     /// Reads a ConfigMap with the commands' own state. It is empty if there is none.
@@ -226,8 +236,7 @@ impl Cluster {
 
     /// Replaces such a record, or deletes it if `data` is empty. It has no project label, so nothing prunes it.
     pub(crate) async fn write_record(&self, name: &str, data: &BTreeMap<String, String>) -> anyhow::Result<()> {
-        let body = json!({"metadata": {"name": self.scope.record(name)}, "data": data});
-        let record = Object::new(with_kind(body, Kind::ConfigMap))?;
+        let record = Object::of(Kind::ConfigMap, json!({"metadata": {"name": self.scope.record(name)}, "data": data}))?;
         if data.is_empty() { self.delete(&record).await } else { self.apply(&record).await.map(drop) }
     }
 
@@ -263,6 +272,12 @@ impl Cluster {
         let (kind, name) = (object.kind(), object.name());
         let response = self.api.request(self.request(kind).delete(name, params)?).await;
         optional::<IgnoredAny>(response).map(drop).with_context(|| format!("cannot delete {} {name}", kind.name()))
+    }
+
+    /// Deletes an object of the project, and waits until it is gone.
+    pub(crate) async fn remove(&self, object: &Object) -> anyhow::Result<()> {
+        self.delete(object).await?;
+        self.wait_until_gone(object.kind(), |other| other.name() == object.name()).await
     }
 
     /// Waits until none of the project's objects of a kind matches.
@@ -314,12 +329,6 @@ pub(crate) async fn concurrently<T>(
     requests: impl IntoIterator<Item = impl Future<Output = anyhow::Result<T>>>,
 ) -> anyhow::Result<Vec<T>> {
     futures::stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await
-}
-
-fn with_kind(mut object: Value, kind: Kind) -> Value {
-    object["apiVersion"] = kind.api_version().into();
-    object["kind"] = kind.name().into();
-    object
 }
 
 fn optional<T>(response: Result<T, RequestError>) -> Result<Option<T>, RequestError> {

@@ -25,15 +25,12 @@ impl Cluster {
             Some(user) => format!("{}&user={user}", uri.replace("&command=", "&commandAsUser=")),
             None => uri,
         });
-        let process =
-            api.exec(pod, command, &params(true, tty)).await.map_err(|error| self.explain(error)).map_err(|error| {
-                match user {
-                    Some(user) if is_unsupported(&error) => {
-                        anyhow!("its node or the server runs an earlier release, which cannot run it as {user}")
-                    }
-                    _ => error,
-                }
-            });
+        let process = api.exec(pod, command, &params(true, tty)).await.map_err(|error| match user {
+            Some(user) if is_unsupported(&error) => {
+                anyhow!("its node or the server runs an earlier release, which cannot run it as {user}")
+            }
+            _ => self.api.explain(error).into(),
+        });
         process.with_context(|| format!("cannot run a command in {pod}"))
     }
 
@@ -49,18 +46,11 @@ impl Cluster {
             let streams = ["stdin", "stdout", "stderr"].iter().filter(|_| from_start);
             streams.fold(uri, |uri, stream| uri.replace(&format!("{stream}=true"), &format!("fromStart={stream}")))
         });
-        let process =
-            api.attach(pod, &params(stdin, tty)).await.map_err(|error| self.explain(error)).map_err(|error| {
-                match from_start {
-                    true if is_unsupported(&error) => anyhow!("its node runs an earlier release"),
-                    _ => error,
-                }
-            });
+        let process = api.attach(pod, &params(stdin, tty)).await.map_err(|error| match from_start {
+            true if is_unsupported(&error) => anyhow!("its node runs an earlier release"),
+            _ => self.api.explain(error).into(),
+        });
         process.with_context(|| format!("cannot attach to {pod}"))
-    }
-
-    fn explain(&self, error: kube::Error) -> anyhow::Error {
-        self.api.explain(error).into()
     }
 
     /// Returns an API whose requests have their URIs rewritten, because `kube` sends only the standard parameters.
@@ -79,8 +69,8 @@ impl Cluster {
 }
 
 /// A server or node without an extension misses the standard parameters that it replaces.
-fn is_unsupported(error: &anyhow::Error) -> bool {
-    error.to_string().starts_with("you must specify at least")
+fn is_unsupported(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.message.starts_with("you must specify at least"))
 }
 
 fn params(stdin: bool, tty: bool) -> AttachParams {

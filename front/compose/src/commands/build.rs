@@ -48,7 +48,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         if connection.images.is_some() { Vec::new() } else { cluster.list(&[Kind::Deployment, Kind::Job]).await? };
     for name in services {
         let mut request = build::request(&project, name, &live)?;
-        request.args.extend(args.iter().cloned());
+        request.build_args.extend(args.iter().cloned());
         request.no_cache |= arguments.no_cache;
         request.pull |= arguments.pull;
         build::run(&cluster, &connection, name, &request).await?;

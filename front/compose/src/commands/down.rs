@@ -52,13 +52,13 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let workloads: Vec<&Object> = workloads.iter().collect();
     if arguments.volumes {
         bind_record::delete(&cluster).await?;
-        pulled::delete(&cluster).await?;
+        pulled::write(&cluster, &pulled::Pulled::new()).await?;
     } else {
         bind_record::update(&cluster, &workloads).await?;
     }
     super::deploy::lock::clear(&cluster).await?;
     let params = ListParams::default().labels(&format!("{}={},{}", names::PROJECT, cluster.project, names::ONE_OFF));
-    for job in cluster.search(Kind::Job, Some(&cluster.namespace), &params).await?.0 {
+    for job in cluster.select(Kind::Job, &params).await? {
         cluster.delete(&job).await?;
     }
     for pod in cluster.list(&[Kind::Pod]).await?.iter().filter(|pod| pods::is_one_off(pod, &[])) {
@@ -109,9 +109,8 @@ async fn remove_services(
     mut claims: Vec<Object>,
 ) -> anyhow::Result<()> {
     let is_dependent = |workload: &Object, ids: &BTreeSet<String>| {
-        Settings::read(workload).is_ok_and(|settings| {
-            workloads.iter().any(|other| ids.contains(other.name()) && settings.depends_on(other))
-        })
+        let mut removed = workloads.iter().filter(|other| ids.contains(other.name()));
+        Settings::read(workload).is_ok_and(|settings| removed.any(|other| settings.depends_on(other)))
     };
     while let Some(next) = workloads.iter().find(|other| !ids.contains(other.name()) && is_dependent(other, &ids)) {
         ids.insert(next.name().to_owned());
@@ -132,8 +131,7 @@ async fn remove_services(
             eprintln!("volume {}: kept for {}", claim.name(), pods::service(user));
             continue;
         }
-        cluster.delete(claim).await?;
-        cluster.wait_until_gone(Kind::Claim, |other| other.name() == claim.name()).await?;
+        cluster.remove(claim).await?;
         eprintln!("volume {}: removed", claim.name());
     }
     Ok(())
@@ -142,10 +140,8 @@ async fn remove_services(
 /// Deletes the namespace if `up` created it and it holds neither volumes nor other owners' objects.
 async fn remove_namespace(cluster: &Cluster, is_deleted: impl Fn(&str) -> bool) -> anyhow::Result<()> {
     let is_ours = |metadata: &ObjectMeta| entry(&metadata.labels, names::PROJECT) == cluster.project;
-    let Some(namespace) = cluster.get(Kind::Namespace, &cluster.namespace).await?.filter(|it| is_ours(it.metadata()))
-    else {
-        return Ok(());
-    };
+    let namespace = cluster.get(Kind::Namespace, &cluster.namespace).await?;
+    let Some(namespace) = namespace.filter(|it| is_ours(it.metadata())) else { return Ok(()) };
     let is_kept = |kind: &str, metadata: &ObjectMeta| match (kind, text(&metadata.name)) {
         ("PersistentVolumeClaim", name) => !is_ours(metadata) || !is_deleted(name),
         // The cluster creates these.
@@ -160,6 +156,5 @@ async fn remove_namespace(cluster: &Cluster, is_deleted: impl Fn(&str) -> bool) 
         eprintln!("namespace {}: kept{reason}", cluster.namespace);
         return Ok(());
     }
-    cluster.delete(&namespace).await?;
-    cluster.wait_until_gone(Kind::Namespace, |object| object.name() == cluster.namespace).await
+    cluster.remove(&namespace).await
 }

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::json::clean;
 use crate::names;
 use crate::object::{Kind, Object, pods};
-use crate::translate::{Condition, Dependency, Manifests, Placement, VolumeGroup, Workload};
+use crate::translate::{Dependency, Manifests, Placement, VolumeGroup, Workload};
 
 /// Annotation of a Deployment or Job with its [`Settings`] as JSON.
 pub(super) const SETTINGS: &str = "compose.corten.dev/rollout";
@@ -31,29 +31,14 @@ pub(super) struct Settings {
     must_complete: bool,
     restarts: bool,
     health_timeout_seconds: Option<u64>,
-    depends_on: Vec<StoredDependency>,
+    depends_on: Vec<Dependency>,
     /// The LoadBalancer Services that `stop` has deleted to free their ports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) released: Vec<Object>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct StoredDependency {
-    service: String,
-    condition: String,
-    required: bool,
-}
-
-const CONDITIONS: [(Condition, &str); 3] =
-    [(Condition::Started, "started"), (Condition::Healthy, "healthy"), (Condition::Completed, "completed")];
-
 impl Settings {
     pub(super) fn of(workload: &Workload) -> Self {
-        let store = |dependency: &Dependency| StoredDependency {
-            service: dependency.name.clone(),
-            condition: CONDITIONS.iter().filter(|known| known.0 == dependency.condition).map(|known| known.1).collect(),
-            required: dependency.required,
-        };
         Self {
             version: VERSION,
             replicas: workload.replicas,
@@ -62,7 +47,7 @@ impl Settings {
             must_complete: workload.must_complete,
             restarts: workload.restarts,
             health_timeout_seconds: workload.health_timeout.map(|timeout| timeout.as_secs()),
-            depends_on: workload.dependencies.iter().map(store).collect(),
+            depends_on: workload.dependencies.clone(),
             released: Vec::new(),
         }
     }
@@ -92,7 +77,7 @@ impl Settings {
 
     /// Returns whether a Deployment or Job is one of the dependencies.
     pub(super) fn depends_on(&self, workload: &Object) -> bool {
-        self.depends_on.iter().any(|dependency| pods::is_of(workload, &dependency.service))
+        self.depends_on.iter().any(|dependency| pods::is_of(workload, &dependency.name))
     }
 }
 
@@ -140,14 +125,6 @@ fn workload(live: &Object, objects: &[Object]) -> anyhow::Result<Workload> {
         other.kind() != Kind::Service || settings.released.iter().all(|old| old.name() != other.name())
     });
     network.extend(settings.released.into_iter().filter(|released| released.kind() == Kind::Service));
-    let load = |stored: StoredDependency| Dependency {
-        condition: CONDITIONS
-            .iter()
-            .find(|known| known.1 == stored.condition)
-            .map_or(Condition::Started, |known| known.0),
-        name: stored.service,
-        required: stored.required,
-    };
     Ok(Workload {
         name: pods::service(live).to_owned(),
         id: id.to_owned(),
@@ -161,7 +138,7 @@ fn workload(live: &Object, objects: &[Object]) -> anyhow::Result<Workload> {
         must_complete: settings.must_complete,
         restarts: settings.restarts,
         health_timeout: settings.health_timeout_seconds.map(Duration::from_secs),
-        dependencies: settings.depends_on.into_iter().map(load).collect(),
+        dependencies: settings.depends_on,
         fills: Vec::new(),
         volume_group: VolumeGroup { services: Vec::new(), placement: Placement::Anywhere },
         attach: true,

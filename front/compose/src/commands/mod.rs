@@ -34,7 +34,7 @@ use clap::{Args, Subcommand};
 use corten_platform::Signals;
 
 use crate::cluster::Cluster;
-use crate::images::{Images, Registries, RemoteImages};
+use crate::images::{Images, Registries};
 use crate::load::{self, Environment};
 use crate::object::{Kind, Object, pods};
 
@@ -117,8 +117,8 @@ pub struct Connection {
     pub node: Option<String>,
     /// That node's images, if they are accessible.
     pub images: Option<Box<dyn Images>>,
-    /// The cluster's builder, which is used without `images`.
-    pub remote: Box<dyn RemoteImages>,
+    /// The client for the cluster's builder, which is used without `images`. Unlike `api`, it has timeouts.
+    pub builder: corten_client::Connection,
     /// That node's Docker API, if it has one and is accessible.
     pub docker_api: Option<Box<dyn DockerApi>>,
     /// The data directories that Docker engines on that node may have, if they are accessible.
@@ -133,8 +133,7 @@ pub struct Connection {
 /// If the files are invalid, the cluster rejects a request, or a service fails to start.
 pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
     let context = Invocation::new(&arguments.project, host)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(async {
+    corten_cli::block_on(async {
         match &arguments.command {
             Command::Up(arguments) => Box::pin(up::run(arguments, &context)).await?,
             Command::Down(arguments) => Box::pin(down::run(arguments, &context)).await?,
@@ -157,10 +156,7 @@ pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
             Command::Config(arguments) => convert::config(arguments, &context)?,
         }
         Ok(ExitCode::SUCCESS)
-    });
-    // A session may leave a thread that is blocked on standard input.
-    runtime.shutdown_background();
-    result
+    })
 }
 
 struct Invocation<'a> {

@@ -100,14 +100,8 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
     Ok(())
 }
 
-pub(super) fn print_table<const N: usize>(header: [&str; N], mut lines: Vec<[String; N]>) {
-    lines.insert(0, header.map(str::to_owned));
-    let width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..N).map(width).collect();
-    for line in &lines {
-        let padded: Vec<String> = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        say!("{}", padded.join("   ").trim_end());
-    }
+pub(super) fn print_table<const N: usize>(header: [&str; N], rows: Vec<[String; N]>) {
+    say!("{}", corten_cli::table(header, rows, 3));
 }
 
 fn row<'a>(pod: &'a Object, services: &[Object]) -> Row<'a> {

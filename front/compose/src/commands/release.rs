@@ -138,7 +138,7 @@ pub(super) async fn mounted(cluster: &Cluster) -> anyhow::Result<BTreeSet<(Kind,
 /// Returns the objects in the stored releases of all projects in the namespace.
 pub(super) async fn objects_in_namespace(cluster: &Cluster) -> anyhow::Result<Vec<Object>> {
     let params = ListParams::default().fields(&format!("type={TYPE}"));
-    Ok(objects_in(&cluster.search(Kind::Secret, Some(&cluster.namespace), &params).await?.0))
+    Ok(objects_in(&cluster.select(Kind::Secret, &params).await?))
 }
 
 fn objects_in(records: &[Object]) -> Vec<Object> {

@@ -82,7 +82,7 @@ pub(super) async fn restore(
     for object in &manifests.shared {
         cluster.apply(object).await?;
     }
-    Rollout::start(cluster, &manifests, None).await?.run(Until::Done, timeout).await?;
+    Rollout::start(cluster, &manifests).await?.run(Until::Done, timeout).await?;
     if let Some(record) = record {
         cluster.delete(record).await?;
     }

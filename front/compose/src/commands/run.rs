@@ -85,17 +85,8 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let project =
         load::load_with(invocation.options, &invocation.environment, services, Some(&overrides))?.prepare()?;
     let (cluster, connection) = invocation.connect_to(&project.name).await?;
-    let request = Request {
-        services,
-        images: &arguments.images,
-        volumes: &super::up::docker_volumes::Options::default(),
-        scale: &[],
-        no_deps: arguments.no_deps,
-        remove_orphans: arguments.remove_orphans,
-        force_recreate: false,
-        is_one_off: true,
-        is_dry_run: false,
-    };
+    let Arguments { images, no_deps, remove_orphans, .. } = *arguments;
+    let request = Request { services, images, no_deps, remove_orphans, is_one_off: true, ..Request::default() };
     let mut plan = Box::pin(Plan::new(&project, cluster, &connection, &request)).await?;
     let mut workload = plan.one_off.take().context("the service is not in the project")?;
     let name = pod_name(&plan.cluster, arguments, &workload.id).await?;

@@ -51,7 +51,7 @@ pub(super) async fn start(arguments: &Start, invocation: &Invocation<'_>) -> any
     preflight::check_ports(&cluster, &manifests, &[], connection.node.is_some()).await?;
     align(&cluster, &mut manifests, Restarts::new()).await?;
     let until = if arguments.wait { Until::Done } else { Until::Started };
-    Rollout::start(&cluster, &manifests, None).await?.run(until, wait_timeout(arguments.wait_timeout)).await
+    Rollout::start(&cluster, &manifests).await?.run(until, wait_timeout(arguments.wait_timeout)).await
 }
 
 pub(super) async fn restart(arguments: &Restart, invocation: &Invocation<'_>) -> anyhow::Result<()> {
@@ -68,7 +68,7 @@ pub(super) async fn restart(arguments: &Restart, invocation: &Invocation<'_>) ->
         stop::stop(&cluster, &restarts.keys().cloned().collect(), arguments.timeout).await?;
     }
     align(&cluster, &mut manifests, restarts).await?;
-    Rollout::start(&cluster, &manifests, None).await?.run(Until::Started, None).await
+    Rollout::start(&cluster, &manifests).await?.run(Until::Started, None).await
 }
 
 /// Returns the manifests of all services, and the workload names of the named ones.

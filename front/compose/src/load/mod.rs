@@ -83,17 +83,9 @@ struct Inputs {
 }
 
 /// No Compose file is in this directory or above.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("no configuration file provided: no compose.yaml in {} or above; name one with -f", .0.display())]
 struct NoFile(PathBuf);
-
-impl std::fmt::Display for NoFile {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let start = self.0.display();
-        write!(formatter, "no configuration file provided: no compose.yaml in {start} or above; name one with -f")
-    }
-}
-
-impl std::error::Error for NoFile {}
 
 /// Loads a project with the services in `selection`, or all of the enabled profiles if it is empty.
 pub(crate) fn load(options: &Options, environment: &Environment, selection: &[String]) -> anyhow::Result<Project> {

@@ -43,6 +43,8 @@ pub(crate) struct Object {
 }
 
 /// A status condition that is true.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct Condition<'a> {
     pub(crate) reason: &'a str,
     pub(crate) message: &'a str,
@@ -57,6 +59,13 @@ impl Object {
         Ok(Self { kind, json, metadata, typed })
     }
 
+    /// Like [`Self::new`], for JSON without `apiVersion` and `kind`.
+    pub(crate) fn of(kind: Kind, mut json: Value) -> anyhow::Result<Self> {
+        json["apiVersion"] = kind.api_version().into();
+        json["kind"] = kind.name().into();
+        Self::new(json)
+    }
+
     /// Returns a copy with a change of its JSON.
     pub(crate) fn edited(&self, change: impl FnOnce(&mut Value)) -> anyhow::Result<Self> {
         let mut json = self.json.clone();
@@ -69,8 +78,9 @@ impl Object {
         self.edited(|json| json["metadata"]["annotations"][key] = value.into())
     }
 
-    /// Returns a copy with another name.
-    pub(crate) fn renamed(&self, name: &str) -> anyhow::Result<Self> {
+    /// Returns a copy under another name, which a dry run validates as a new object.
+    pub(crate) fn as_new(&self) -> anyhow::Result<Self> {
+        let name = format!("check-{}", crate::names::hash(self.name().as_bytes()));
         self.edited(|json| json["metadata"]["name"] = name.into())
     }
 
@@ -122,12 +132,8 @@ impl Object {
     }
 
     pub(crate) fn created(&self) -> anyhow::Result<Timestamp> {
-        Ok(self
-            .metadata
-            .creation_timestamp
-            .as_ref()
-            .with_context(|| format!("{} has no creation time", self.name()))?
-            .0)
+        let time = self.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        time.with_context(|| format!("{} has no creation time", self.name()))
     }
 
     pub(crate) fn is_terminating(&self) -> bool {
@@ -139,25 +145,9 @@ impl Object {
         json!([{"apiVersion": self.kind.api_version(), "kind": self.kind.name(), "name": self.name(), "uid": self.uid()}])
     }
 
-    /// Returns the condition of this type of a Deployment, Job or Service, if it is true.
+    /// Returns the condition of this type, if it is true.
     pub(crate) fn condition(&self, kind: &str) -> Option<Condition<'_>> {
-        macro_rules! find {
-            ($type:ty) => {
-                self.typed::<$type>()?
-                    .status
-                    .as_ref()?
-                    .conditions
-                    .iter()
-                    .flatten()
-                    .find(|it| it.type_ == kind && it.status == "True")?
-            };
-        }
-        let (reason, message) = match self.kind {
-            Kind::Deployment => Some(find!(Deployment)).map(|it| (text(&it.reason), text(&it.message))),
-            Kind::Job => Some(find!(Job)).map(|it| (text(&it.reason), text(&it.message))),
-            _ => Some(find!(Service)).map(|it| (&*it.reason, &*it.message)),
-        }?;
-        Some(Condition { reason, message })
+        Condition::deserialize(corten_api::json::condition(&self.json, kind)?).ok()
     }
 }
 
@@ -324,7 +314,8 @@ mod tests {
     #[test]
     fn an_object_keeps_unknown_fields_and_their_order() {
         let text = r#"{"kind":"Job","spec":{"z":1,"template":{"spec":{"containers":[{"name":"a","image":"i"}]}}}}"#;
-        let job = serde_json::from_str::<Object>(text).unwrap().renamed("b").unwrap();
+        let job: Object = serde_json::from_str(text).unwrap();
+        let job = job.edited(|json| json["metadata"]["name"] = json!("b")).unwrap();
         assert_eq!((job.name(), pods::image(&job)), ("b", "i"));
         assert!(json!(job).to_string().starts_with(&text[..text.len() - 1]), "{job:?}");
         let error = job.edited(|json| json["spec"]["completions"] = json!("many")).unwrap_err();

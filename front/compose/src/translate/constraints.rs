@@ -1,11 +1,11 @@
 //! The constraints of `deploy.placement`, as node affinity.
 
-use corten_api::api::core::v1::NodeSelectorRequirement;
-use corten_api::well_known::HOSTNAME_LABEL;
-use corten_api::well_known::SERVER_LABEL;
+use corten_api::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
+use corten_api::selector::selects_node;
+use corten_api::well_known::{HOSTNAME_LABEL, SERVER_LABEL};
 use serde_json::{Value, json};
 
-use super::{Labels, Service, Translator, host_name};
+use super::{Service, Translator, host_name};
 
 const KEY: &str = "deploy.placement.constraints";
 
@@ -26,18 +26,19 @@ impl Translator<'_> {
             }
         }
         let pinned = spec["nodeSelector"][HOSTNAME_LABEL].as_str();
-        let fits = |labels| {
-            pinned.is_none_or(|node| host_name(labels) == Some(node))
-                && requirements.iter().all(|it| is_met(it, labels))
-        };
         if requirements.is_empty() {
-        } else if !self.target.nodes.is_empty() && !self.target.nodes.iter().any(fits) {
+            return;
+        }
+        let term = NodeSelectorTerm { match_expressions: Some(requirements), match_fields: None };
+        let selector = NodeSelector { node_selector_terms: vec![term] };
+        let fits =
+            |labels| pinned.is_none_or(|node| host_name(labels) == Some(node)) && selects_node(&selector, "", labels);
+        if !self.target.nodes.is_empty() && !self.target.nodes.iter().any(fits) {
             let nodes =
                 if pinned.is_some() { "the node that the service needs does not meet" } else { "no node meets" };
             self.warn(service, KEY, &format!("ignored, because {nodes} them: see `kubectl get nodes --show-labels`"));
         } else {
-            spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
-                json!({"nodeSelectorTerms": [{"matchExpressions": requirements}]});
+            spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = json!(selector);
         }
     }
 }
@@ -60,13 +61,4 @@ fn requirement(constraint: &str) -> Option<NodeSelectorRequirement> {
         corten_api::label::key_problems(key).is_empty() && corten_api::label::value_problems(value).is_empty();
     let operator = if is_equal { "In" } else { "NotIn" }.into();
     is_valid.then(|| NodeSelectorRequirement { key: key.into(), operator, values: Some(vec![value.into()]) })
-}
-
-fn is_met(requirement: &NodeSelectorRequirement, labels: &Labels) -> bool {
-    let label = labels.get(&requirement.key);
-    match &*requirement.operator {
-        "Exists" => label.is_some(),
-        "DoesNotExist" => label.is_none(),
-        operator => requirement.values.iter().flatten().any(|value| Some(value) == label) == (operator == "In"),
-    }
 }

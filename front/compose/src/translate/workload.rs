@@ -6,6 +6,7 @@ use corten_api::compose::DESCRIPTION_ANNOTATION;
 use corten_api::networks;
 use corten_api::pod_options::Finish;
 use corten_api::well_known::{HOSTNAME_LABEL, NOT_READY_FALLBACK_ANNOTATION};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::health::Health;
@@ -51,17 +52,23 @@ pub(crate) struct Workload {
     pub(crate) attach: bool,
 }
 
+/// An entry of `depends_on`. A workload's annotation stores it.
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Dependency {
+    #[serde(rename = "service")]
     pub(crate) name: String,
     pub(crate) condition: Condition,
     pub(crate) required: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Condition {
-    Started,
     Healthy,
     Completed,
+    /// Also stands for a condition of a later release.
+    #[serde(other)]
+    Started,
 }
 
 impl Workload {
@@ -290,15 +297,11 @@ impl Translator<'_> {
         } else {
             annotations[names::IMAGE_ID] = json!(self.target.digests.get(service.name));
         }
-        let follows = |other: &&Workload| {
-            service
-                .node
-                .get("depends_on")
-                .and_then(|all| all.child(&other.name))
-                .is_some_and(|entry| entry.flag("restart"))
-        };
         let owner = self.network_owner(service.node).map(|(name, _)| name);
-        let follows = |other: &&Workload| follows(other) || owner == Some(&other.name);
+        let follows = |other: &&Workload| {
+            let entry = service.node.get("depends_on").and_then(|all| all.child(&other.name));
+            entry.is_some_and(|entry| entry.flag("restart")) || owner == Some(&other.name)
+        };
         let revisions: Vec<&str> =
             self.manifests.workloads.iter().filter(follows).map(|other| other.revision.as_str()).collect();
         annotations[names::DEPENDENCIES] = json!((!revisions.is_empty()).then(|| revisions.join(",")));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use corten_admin_api::routes::WHY;
-use corten_client::{Check, Wait};
+use corten_client::Wait;
 use serde::Deserialize;
 
 use crate::cluster::{Cluster, concurrently};
@@ -74,21 +74,16 @@ fn describe(finding: &Finding) -> Vec<String> {
 
 /// Returns the report on an object. It is empty if there is none, as for an object that was never created.
 async fn diagnose(cluster: &Cluster, object: &Object, deadline: Instant) -> Report {
-    let kind = object.kind();
+    let (kind, namespace, name) = (object.kind(), &cluster.namespace, object.name());
     let group = kind.api_version().trim_end_matches("/v1");
-    let uri = format!(
-        "{WHY}?group={group}&resource={}&namespace={}&name={}",
-        kind.plural(),
-        cluster.namespace,
-        object.name()
-    );
-    let has_settled = async |_| {
-        let report: Report = cluster.api.get(&uri).await.unwrap_or_default();
-        let is_progressing = report.items.first().is_some_and(|item| item.state == "progressing");
-        Ok(if is_progressing { Check::Pending(report) } else { Check::Done(report) })
-    };
+    let uri = format!("{WHY}?group={group}&resource={}&namespace={namespace}&name={name}", kind.plural());
     let mut wait = Wait::new(deadline.saturating_duration_since(Instant::now()), POLL_INTERVAL);
-    wait.until(has_settled).await.unwrap_or_else(|last| last)
+    loop {
+        let report: Report = cluster.api.get(&uri).await.unwrap_or_default();
+        if report.items.first().is_none_or(|item| item.state != "progressing") || !wait.pause().await {
+            return report;
+        }
+    }
 }
 
 #[cfg(test)]

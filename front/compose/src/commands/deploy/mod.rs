@@ -72,11 +72,7 @@ pub struct Arguments {
 /// If the new release does not serve them.
 pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
     let invocation = Invocation::new(&arguments.project, host)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(Box::pin(deploy(arguments, &invocation)));
-    // A name lookup may still block a thread.
-    runtime.shutdown_background();
-    result.map(|()| ExitCode::SUCCESS)
+    corten_cli::block_on(Box::pin(deploy(arguments, &invocation))).map(|()| ExitCode::SUCCESS)
 }
 
 async fn deploy(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {

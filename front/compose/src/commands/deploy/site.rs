@@ -12,7 +12,7 @@ use corten_api::api::core::v1::Event;
 use corten_api::api::networking::v1::Ingress;
 use corten_api::well_known::INGRESS_CLASS;
 use corten_base::{Backoff, Random};
-use corten_client::{Check, Wait};
+use corten_client::Wait;
 use corten_http::{Proxies, Trust};
 use kube::api::ListParams;
 use serde_json::{Value, json};
@@ -78,7 +78,7 @@ impl<'a> Sites<'a> {
     /// Checks that no other application has the host names, and verifies those that the project does not serve yet.
     pub(super) async fn prepare(&self) -> anyhow::Result<()> {
         let cluster = self.cluster;
-        let (ingresses, _) = cluster.search(Kind::Ingress, Some(&cluster.namespace), &ListParams::default()).await?;
+        let ingresses = cluster.select(Kind::Ingress, &ListParams::default()).await?;
         let prepare = async |site: &Site| {
             let (own, others): (Vec<&Object>, Vec<&Object>) = (ingresses.iter())
                 .filter(|ingress| serves(ingress, &site.host))
@@ -133,8 +133,10 @@ impl<'a> Sites<'a> {
         let path = format!("/.well-known/corten-deploy/{token}");
         // The request does not reveal it, so no other server can echo it.
         let location = format!("{}/{}", site.url, Random::system().suffix(16));
-        let ingress =
-            self.cluster.create(&Object::new(self.temporary_ingress(site, &token, &path, &location))?).await?;
+        let ingress = self
+            .cluster
+            .create(&Object::of(Kind::Ingress, self.temporary_ingress(site, &token, &path, &location))?)
+            .await?;
         let probe = async |trust: Trust| {
             let response = get(&format!("{}{path}", site.url), trust).await?;
             let is_ours = response.headers().get(http::header::LOCATION).is_some_and(|found| *found == *location);
@@ -177,8 +179,6 @@ impl<'a> Sites<'a> {
     fn temporary_ingress(&self, site: &Site, token: &str, path: &str, location: &str) -> Value {
         let path = json!({"path": path, "pathType": "Exact", "backend": {"service": {"name": "none", "port": {"number": 80}}}});
         json!({
-            "apiVersion": Kind::Ingress.api_version(),
-            "kind": Kind::Ingress.name(),
             "metadata": {
                 "name": format!("deploy-check-{token}"),
                 "annotations": {"ingress.corten.dev/temporal-redirect": location},
@@ -199,23 +199,26 @@ impl<'a> Sites<'a> {
         timeout: Duration,
         attempt: impl AsyncFn() -> anyhow::Result<()>,
     ) -> anyhow::Result<anyhow::Result<()>> {
-        let mut is_fatal = false;
-        let succeeds = async |_| {
-            let Err(error) = attempt().await else { return Ok(Check::Done(())) };
-            let Some(ingress) = ingress else { return Ok(Check::Pending(error)) };
-            let event = self.event(ingress, &FATAL_REASONS).await;
-            is_fatal = !matches!(event, Ok(None));
-            event?.map_or(Ok(Check::Pending(error)), |message| bail!(message))
-        };
-        let pauses = Backoff::new(Duration::from_millis(50), 2, Duration::from_millis(500));
-        let result = Wait::with_backoff(timeout, pauses).until(succeeds).await;
-        if is_fatal { result.map(Ok) } else { Ok(result) }
+        let mut wait =
+            Wait::with_backoff(timeout, Backoff::new(Duration::from_millis(50), 2, Duration::from_millis(500)));
+        loop {
+            let result = attempt().await;
+            if result.is_err()
+                && let Some(ingress) = ingress
+                && let Some(message) = self.event(ingress, &FATAL_REASONS).await?
+            {
+                bail!(message);
+            }
+            if result.is_ok() || !wait.pause().await {
+                return Ok(result);
+            }
+        }
     }
 
     /// Returns the message of an event of an Ingress that has one of these reasons.
     async fn event(&self, ingress: &Object, reasons: &[&str]) -> anyhow::Result<Option<String>> {
         let params = ListParams::default().fields(&format!("involvedObject.name={}", ingress.name()));
-        let (events, _) = self.cluster.search(Kind::Event, Some(&self.cluster.namespace), &params).await?;
+        let events = self.cluster.select(Kind::Event, &params).await?;
         let found =
             events.iter().filter_map(Object::typed::<Event>).find(|event| reasons.contains(&text(&event.reason)));
         Ok(found.map(|event| text(&event.message).to_owned()))

@@ -6,9 +6,9 @@ use super::site::Sites;
 use super::{Arguments, compose_command, findings, old_images};
 use crate::cluster::{Cluster, Watcher};
 use crate::commands::release::Release;
+use crate::commands::up::images;
 use crate::commands::up::plan::{Plan, Request};
 use crate::commands::up::rollout::{Rollout, Until};
-use crate::commands::up::{docker_volumes, images};
 use crate::commands::{Connection, Signals, live, release, rollback, wait_timeout};
 use crate::load::Project;
 use crate::object::{Kind, Object, count};
@@ -60,17 +60,8 @@ impl Update<'_> {
 
     /// Builds the images and checks the new host names. Returns the project's objects too.
     async fn prepare(&self) -> anyhow::Result<(Plan, Vec<Object>, Watcher)> {
-        let request = Request {
-            services: &[],
-            images: &images::Options::always_build(),
-            volumes: &docker_volumes::Options::default(),
-            scale: &[],
-            no_deps: false,
-            remove_orphans: self.arguments.remove_orphans,
-            force_recreate: false,
-            is_one_off: false,
-            is_dry_run: false,
-        };
+        let remove_orphans = self.arguments.remove_orphans;
+        let request = Request { images: images::Options::always_build(), remove_orphans, ..Request::default() };
         let (done, mut finished) = tokio::sync::oneshot::channel::<()>();
         let work = async {
             let _done = done;

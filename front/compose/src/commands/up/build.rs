@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
+use corten_cli::build::{Dockerfile, Options, remote};
 
 use crate::cluster::Cluster;
 use crate::commands::Connection;
 use crate::commands::live::workload_of;
-use crate::images::{BuildRequest, LocalImage};
+use crate::images::LocalImage;
 use crate::load::Project;
 use crate::names;
 use crate::object::Object;
@@ -19,14 +20,15 @@ pub(in crate::commands) async fn run(
     cluster: &Cluster,
     connection: &Connection,
     service: &str,
-    request: &BuildRequest,
+    request: &Options,
 ) -> anyhow::Result<Option<LocalImage>> {
     eprintln!("{service}: building {}", request.tags[0]);
     let result = match &connection.images {
-        Some(images) => images.build(request).await.map(|_| None),
+        // A node builds for its own architecture.
+        Some(images) => images.build(&Options { platform: None, ..request.clone() }).await.map(|_| None),
         None => {
             cluster.ensure_namespace().await?;
-            connection.remote.build(&cluster.namespace, request).await.map(Some)
+            remote::build(&connection.builder, &cluster.namespace, request).await.map(|image| Some(image.into()))
         }
     };
     result.with_context(|| format!("cannot build {service}"))
@@ -56,7 +58,7 @@ pub(in crate::commands) fn order<'a>(project: &'a Project, services: &'a [String
 }
 
 /// Returns the build of a service. It keeps the architecture of its `live` workload, whose volumes cannot move.
-pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Object]) -> anyhow::Result<BuildRequest> {
+pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Object]) -> anyhow::Result<Options> {
     let service = project.resource("services", name).unwrap_or(&project.defined[name]);
     let build = service.get("build").unwrap_or(service);
     let owned = |key: &str| build.text(key).map(str::to_owned);
@@ -79,23 +81,27 @@ pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Object
             *context = format!("docker-image://{}", project.image(base));
         }
     }
-    let running = workload_of(live, name)
-        .and_then(|it| it.pod_spec().node_selector.as_ref()?.get(names::ARCHITECTURE))
-        .map(String::as_str);
-    Ok(BuildRequest {
-        context: context.to_owned(),
-        dockerfile: build.text("dockerfile").map(|file| Path::new(context).join(file)),
-        dockerfile_inline: owned("dockerfile_inline"),
-        args: build.pairs("args"),
+    let running = workload_of(live, name).and_then(|it| it.pod_spec().node_selector.as_ref()?.get(names::ARCHITECTURE));
+    let inline = build.text("dockerfile_inline").map(|text| Dockerfile::Inline(text.into()));
+    let file = build.text("dockerfile").map(|file| Dockerfile::Path(Path::new(context).join(file)));
+    Ok(Options {
+        context: context.into(),
+        dockerfile: inline.or(file).unwrap_or_default(),
+        build_args: build.pairs("args"),
         target: owned("target"),
         labels: build.pairs("labels"),
         secrets,
-        additional_contexts,
+        contexts: additional_contexts,
         extra_hosts: list("extra_hosts").collect(),
         network: owned("network"),
-        architecture: required_architecture(name, service)?.or(running).map(str::to_owned),
+        platform: required_architecture(name, service)?.or(running.map(String::as_str)).map(platform),
         no_cache: build.flag("no_cache"),
         pull: build.flag("pull"),
         tags: [project.image(name)].into_iter().chain(list("tags")).collect(),
+        ..Options::default()
     })
+}
+
+pub(super) fn platform(architecture: &str) -> String {
+    format!("linux/{architecture}")
 }

@@ -4,15 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::ensure;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use corten_cli::credentials;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::cluster::Cluster;
 use crate::images::Registries;
 use crate::json::template_mut;
-use crate::names;
 use crate::object::{Kind, Object, pods, text};
 use crate::translate::Workload;
 
@@ -57,8 +56,7 @@ impl Credentials {
         for workload in workloads {
             let Some(host) = registries.host_of(pods::image(&workload.object)) else { continue };
             if asked.insert(host.clone())
-                && let Some(entry) =
-                    login(registries, &host).filter(|entry| credentials.stored.get(&host) != Some(entry))
+                && let Some(entry) = login(&host).filter(|entry| credentials.stored.get(&host) != Some(entry))
             {
                 credentials.added.insert(host.clone(), entry);
             }
@@ -103,8 +101,8 @@ pub(super) async fn prune(cluster: &Cluster, registries: &dyn Registries, pods: 
 }
 
 /// Returns this user's entry for a registry, in the form that nodes read.
-fn login(registries: &dyn Registries, host: &str) -> Option<Value> {
-    let found = registries.login(host).inspect_err(|error| eprintln!("warning: no credentials for {host}: {error:#}"));
+fn login(host: &str) -> Option<Value> {
+    let found = credentials::find(host).inspect_err(|error| eprintln!("warning: no credentials for {host}: {error:#}"));
     let found = Login::deserialize(found.ok()??).ok()?;
     if !text(&found.identitytoken).is_empty() || !text(&found.registrytoken).is_empty() {
         eprintln!("warning: nodes cannot use the token that `docker login` has for {host}: log in with a password");
@@ -118,21 +116,12 @@ fn login(registries: &dyn Registries, host: &str) -> Option<Value> {
 }
 
 async fn read(cluster: &Cluster) -> anyhow::Result<Map<String, Value>> {
-    let Some(secret) = cluster.get(Kind::Secret, &cluster.scope.record(NAME)).await? else { return Ok(Map::new()) };
-    ensure!(
-        secret.label(names::PROJECT) == cluster.project,
-        "Secret {} exists in namespace {}, and is not part of the project",
-        cluster.scope.record(NAME),
-        cluster.namespace
-    );
+    let Some(secret) = cluster.get_own(Kind::Secret, &cluster.scope.record(NAME)).await? else { return Ok(Map::new()) };
     Ok(serde_json::from_slice::<DockerConfig>(secret.secret_data(KEY))?.auths.unwrap_or_default())
 }
 
 fn secret(cluster: &Cluster, entries: &Map<String, Value>) -> anyhow::Result<Object> {
     let config = BASE64_STANDARD.encode(json!({"auths": entries}).to_string());
-    cluster.object(
-        Kind::Secret,
-        &cluster.scope.record(NAME),
-        json!({"type": "kubernetes.io/dockerconfigjson", "data": {KEY: config}}),
-    )
+    let body = json!({"type": "kubernetes.io/dockerconfigjson", "data": {KEY: config}});
+    cluster.object(Kind::Secret, &cluster.scope.record(NAME), body)
 }

@@ -23,7 +23,7 @@ use crate::translate::{Manifests, STORAGE_KEY, Target, claim_name, claim_spec};
 /// Annotation of a claim: the directory that is still to be copied to it.
 const SOURCE: &str = "compose.corten.dev/copying-from";
 
-#[derive(Args, Default)]
+#[derive(Args, Clone, Default)]
 #[group(skip)]
 pub(in crate::commands) struct Options {
     /// Start new volumes as copies of those that Docker has for the project, in its data directory or in DIR
@@ -158,10 +158,10 @@ impl Copy {
     /// Creates the claim on this node, and fills it.
     pub(super) async fn run(&self, cluster: &Cluster, manifests: &Manifests, target: &Target) -> anyhow::Result<()> {
         let is_claim = |object: &&Object| object.kind() == Kind::Claim && object.name() == self.claim;
-        let claim = manifests.shared.iter().find(is_claim).cloned().map_or_else(|| {
-            let spec = claim_spec();
-            Object::new(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": self.claim}, "spec": spec}))
-}, Ok)?;
+        let claim = match manifests.shared.iter().find(is_claim) {
+            Some(claim) => claim,
+            None => &Object::of(Kind::Claim, json!({"metadata": {"name": self.claim}, "spec": claim_spec()}))?,
+        };
         let marked = claim.annotated(SOURCE, &self.source.to_string_lossy())?;
         eprintln!("volume {}: copying {}", self.claim, self.source.display());
         cluster.apply(&marked).await?;
@@ -190,6 +190,6 @@ impl Copy {
         );
         #[cfg(target_os = "linux")]
         rustix::fs::syncfs(fs::File::open(path)?)?;
-        cluster.apply(&claim).await.map(drop)
+        cluster.apply(claim).await.map(drop)
     }
 }

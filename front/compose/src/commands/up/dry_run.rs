@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::ensure;
 use serde_json::Value;
 
 use super::plan::Plan;
@@ -84,20 +83,12 @@ pub(super) async fn report(plan: &Plan) -> anyhow::Result<()> {
 
 async fn describe_object(plan: &Plan, object: &Object, has_namespace: bool) -> anyhow::Result<Option<String>> {
     let cluster = &plan.cluster;
-    let kind = object.kind();
-    let Some(old) = cluster.get(kind, object.name()).await? else {
+    let Some(old) = cluster.get_own(object.kind(), object.name()).await? else {
         if has_namespace {
             cluster.dry_run(object).await?;
         }
         return Ok(Some("would be created".to_owned()));
     };
-    ensure!(
-        old.label(names::PROJECT) == cluster.project,
-        "{} {} exists in namespace {}, and is not part of the project",
-        kind.name(),
-        object.name(),
-        cluster.namespace
-    );
     if needs_recreation(&old, object) {
         return Ok(Some("would be replaced, and change its address".to_owned()));
     }
@@ -149,7 +140,7 @@ async fn changed_settings(plan: &Plan, workload: &Workload, old: &Object) -> any
     }
     let mut object = updated_object(workload, Some(old), true)?;
     if must_replace(workload, old) {
-        object = object.renamed(&format!("check-{}", names::hash(workload.id.as_bytes())))?;
+        object = object.as_new()?;
     }
     let new = live::portable(&plan.cluster.dry_run(&object).await?)?;
     let paths = differences(live::portable(old)?.template_json(), new.template_json());

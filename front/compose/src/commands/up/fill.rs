@@ -59,12 +59,6 @@ pub(in crate::commands) async fn fill(
     command.extend(fills.iter().flat_map(|fill| [fill.path.replace('$', "$$"), format!("/.volumes/{}", fill.claim)]));
     let container = &template["spec"]["containers"][0];
     let mut pod = json!({
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {
-            "name": names::dns_label(&format!("{}-fill-volumes", workload.id)),
-            "labels": {names::MANAGED_BY: names::MANAGER, names::PROJECT: cluster.project},
-        },
         "spec": {
             "restartPolicy": "Never",
             "automountServiceAccountToken": false,
@@ -89,9 +83,9 @@ pub(in crate::commands) async fn fill(
         let limit = if unplaced == claims.len() { Placement::Required } else { Placement::Preferred };
         group.placement.min(limit).apply(node, &mut pod["spec"]);
     }
-    let pod = Object::new(clean(pod))?;
+    let pod = cluster.object(Kind::Pod, &names::dns_label(&format!("{}-fill-volumes", workload.id)), clean(pod))?;
     // An interrupted `up` may have left one.
-    remove(cluster, &pod).await?;
+    cluster.remove(&pod).await?;
     match cluster.apply(&pod).await {
         // Only if they are required, because the node may have no room for a second pod of that size.
         Err(error) if refusals::is_for_resources(&format!("{error:#}")) => {
@@ -100,7 +94,7 @@ pub(in crate::commands) async fn fill(
         result => result?,
     };
     let outcome = wait(cluster, pod.name()).await;
-    remove(cluster, &pod).await?;
+    cluster.remove(&pod).await?;
     let state = outcome.map_err(|error| error.context(format!("cannot fill the volumes of {}", workload.name)))?;
     if fills.is_empty() {
         return Ok(());
@@ -129,11 +123,6 @@ async fn count_unplaced(cluster: &Cluster, claims: &BTreeSet<&str>) -> anyhow::R
         count += usize::from(!cluster.get(Kind::Claim, claim).await?.is_some_and(has_node));
     }
     Ok(count)
-}
-
-pub(super) async fn remove(cluster: &Cluster, pod: &Object) -> anyhow::Result<()> {
-    cluster.delete(pod).await?;
-    cluster.wait_until_gone(Kind::Pod, |other| other.name() == pod.name()).await
 }
 
 /// Returns the termination state of the pod's container.

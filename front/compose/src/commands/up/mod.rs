@@ -75,8 +75,8 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let (cluster, connection) = invocation.connect_to(&project.name).await?;
     let request = Request {
         services: &arguments.services,
-        images: &arguments.images,
-        volumes: &arguments.volumes,
+        images: arguments.images,
+        volumes: arguments.volumes.clone(),
         scale: &arguments.scale,
         no_deps: arguments.no_deps,
         remove_orphans: arguments.remove_orphans,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
+use corten_api::node_network::internal_ip;
 use corten_api::well_known::HOSTNAME_LABEL;
 use kube::api::ListParams;
 
@@ -21,11 +22,12 @@ use crate::translate::files::Content;
 use crate::translate::{DockerSocket, Manifests, Target, Workload, translate};
 
 /// The options of an `up` or `run` command.
+#[derive(Default)]
 pub(in crate::commands) struct Request<'a> {
     /// The services on the command line. None stands for all.
     pub(in crate::commands) services: &'a [String],
-    pub(in crate::commands) images: &'a images::Options,
-    pub(in crate::commands) volumes: &'a docker_volumes::Options,
+    pub(in crate::commands) images: images::Options,
+    pub(in crate::commands) volumes: docker_volumes::Options,
     pub(in crate::commands) scale: &'a [(String, u64)],
     pub(in crate::commands) no_deps: bool,
     pub(in crate::commands) remove_orphans: bool,
@@ -96,9 +98,9 @@ impl Plan {
             }
             preflight::check_ports(&cluster, &draft, &removed, target.node.is_some()).await?;
             let may_ask = !request.is_dry_run && !request.is_one_off;
-            docker_volumes::choose(&cluster, project, request.volumes, &connection.docker_dirs, may_ask).await
+            docker_volumes::choose(&cluster, project, &request.volumes, &connection.docker_dirs, may_ask).await
         });
-        let images = Box::pin(resolver.prepare(&selected, request.images, &live, target.has_other_nodes));
+        let images = Box::pin(resolver.prepare(&selected, &request.images, &live, target.has_other_nodes));
         let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]);
         // On a node, requests are quick, and the checks may ask a question.
         let (copies, mut images, parts) = if connection.docker_dirs.is_empty() {
@@ -271,7 +273,8 @@ impl Plan {
     }
 
     pub(in crate::commands) fn rollout_with(&self, watcher: Watcher) -> Rollout<'_> {
-        let mut rollout = Rollout::new(&self.cluster, &self.manifests, Some(&self.target), watcher);
+        let mut rollout = Rollout::new(&self.cluster, &self.manifests, watcher);
+        rollout.target = Some(&self.target);
         let unchecked = self.manifests.workloads.iter().filter(|workload| self.is_unchecked(workload));
         rollout.unchecked = unchecked.map(|workload| workload.name.clone()).collect();
         rollout
@@ -312,7 +315,7 @@ fn target(
     let mut target = Target {
         namespace: Some(cluster.namespace.clone()),
         node: node.map(|node| node.label(HOSTNAME_LABEL).to_owned()),
-        address: node.and_then(internal_address),
+        address: node.and_then(|node| internal_ip(node.typed()?)).map(|address| address.to_string()),
         scale: request.scale.iter().cloned().collect(),
         has_other_nodes: nodes.len() > 1,
         has_extensions: true,
@@ -331,11 +334,6 @@ fn docker_socket(project: &Project, connection: &Connection) -> DockerSocket {
         path: Some(api.socket().display().to_string()),
         sources: sources.filter(|source| api.is_at(source.as_ref())).map(str::to_owned).collect(),
     }
-}
-
-fn internal_address(node: &Object) -> Option<String> {
-    let mut addresses = node.typed::<corten_api::api::core::v1::Node>()?.status.as_ref()?.addresses.iter().flatten();
-    Some(addresses.find(|address| address.type_ == "InternalIP")?.address.clone())
 }
 
 /// Returns the workloads of services that are no longer defined: those to remove, and those that stay.

@@ -16,7 +16,7 @@ use crate::commands::live::revision;
 use crate::load::Project;
 use crate::names;
 use crate::object::{Kind, Object, pods, text};
-use crate::translate::{Manifests, Workload};
+use crate::translate::{External, Manifests, Workload};
 
 /// Condition of a LoadBalancer Service whose port is taken.
 pub(super) const PENDING: &str = "corten.dev/LoadBalancerPending";
@@ -61,18 +61,18 @@ pub(super) async fn check_volume_nodes(
     manifests: &Manifests,
     this_node: Option<&str>,
 ) -> anyhow::Result<()> {
-    let (mut claims, _) = cluster.search(Kind::Claim, Some(&cluster.namespace), &ListParams::default()).await?;
+    let mut claims = cluster.select(Kind::Claim, &ListParams::default()).await?;
     claims.retain(|claim| {
         matches!(text(&claim.claim_spec().storage_class_name), "local-path" | corten_api::local_volume::CLASS)
             && !claim.annotation(SELECTED_NODE_ANNOTATION).is_empty()
     });
     for workload in &manifests.workloads {
-        let template = &workload.object;
-        let mounted = claims.iter().filter(|claim| pods::claims(template).any(|mounted| mounted == claim.name()));
+        let mounted =
+            claims.iter().filter(|claim| pods::claims(&workload.object).any(|mounted| mounted == claim.name()));
         let mut needs: Vec<(&str, String)> = mounted
             .map(|claim| (claim.annotation(SELECTED_NODE_ANNOTATION), format!("the volume {}", claim.name())))
             .collect();
-        let pinned = this_node.filter(|_| !super::binds::node(template).is_empty());
+        let pinned = this_node.filter(|_| !super::binds::node(&workload.object).is_empty());
         needs.extend(pinned.map(|node| (node, "its bind mounts or ports on localhost".to_owned())));
         if let Some([(one, first), (other, second)]) = needs.windows(2).find(|pair| pair[0].0 != pair[1].0) {
             bail!(
@@ -187,22 +187,16 @@ pub(in crate::commands) async fn admit(
     };
     let result = Box::pin(result).await;
     if result.is_err() && (namespace.is_none() || cluster.has_created_namespace()) {
-        cluster.delete(&manifests.namespace).await?;
-        cluster.wait_until_gone(Kind::Namespace, |object| object.name() == cluster.namespace).await?;
+        cluster.remove(&manifests.namespace).await?;
     }
     result
 }
 
 async fn check_external(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    for external in &manifests.external {
-        if cluster.get(external.kind, &external.name).await?.is_none() {
-            let message = format!(
-                "external {} {} not found in namespace {}",
-                external.kind.name(),
-                external.name,
-                cluster.namespace
-            );
-            return Err(external.definition.error(message));
+    for External { kind, name, definition } in &manifests.external {
+        if cluster.get(*kind, name).await?.is_none() {
+            let message = format!("external {} {name} not found in namespace {}", kind.name(), cluster.namespace);
+            return Err(definition.error(message));
         }
     }
     Ok(())
@@ -218,28 +212,16 @@ async fn validate(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()
 }
 
 pub(super) async fn validate_object(cluster: &Cluster, object: &Object) -> anyhow::Result<()> {
-    let (kind, mut object) = (object.kind(), object.clone());
-    if let Some(live) = cluster.get(kind, object.name()).await? {
-        let is_ours = live.label(names::PROJECT) == cluster.project;
-        ensure!(
-            is_ours,
-            "{} {} exists in namespace {}, and is not part of the project",
-            kind.name(),
-            live.name(),
-            cluster.namespace
-        );
-        if kind == Kind::Job || needs_recreation(&live, &object) {
-            // It will be replaced, so validate it as a new object.
-            object = object.renamed(&format!("check-{}", names::hash(live.name().as_bytes())))?;
-        }
-    }
-    cluster.dry_run(&object).await.map(drop)
+    let live = cluster.get_own(object.kind(), object.name()).await?;
+    let is_replaced = live.is_some_and(|live| object.kind() == Kind::Job || needs_recreation(&live, object));
+    let object = if is_replaced { &object.as_new()? } else { object };
+    cluster.dry_run(object).await.map(drop)
 }
 
 pub(super) async fn validate_pod(cluster: &Cluster, workload: &Workload) -> anyhow::Result<()> {
     let mut pod = workload.object.template_json().clone();
-    (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
-    let pod = Object::new(pod)?.renamed(&format!("check-{}", workload.revision))?;
+    pod["metadata"]["name"] = json!(format!("check-{}", workload.revision));
+    let pod = Object::of(Kind::Pod, pod)?;
     let Err(error) = cluster.dry_run(&pod).await else { return Ok(()) };
     let reason = error.root_cause().to_string();
     let refusal = format!("the cluster refuses the pods of {}: {reason}", workload.name);
@@ -266,11 +248,8 @@ async fn acquire_ports(cluster: &Cluster, manifests: &Manifests) -> anyhow::Resu
         return Ok(());
     }
     let mut watcher = Watcher::start(cluster, &[Kind::Service]).await?;
-    let held: Vec<&ServicePort> = watcher
-        .objects(Kind::Service)
-        .filter(|it| it.is_load_balancer())
-        .flat_map(|service| service.service_ports())
-        .collect();
+    let published = watcher.objects(Kind::Service).filter(|it| it.is_load_balancer());
+    let held: Vec<&ServicePort> = published.flat_map(Object::service_ports).collect();
     // A port that moves within the project is acquired during the rollout.
     let moves = |service: &Object| service.service_ports().any(|port| held.iter().any(|other| other.name == port.name));
     let is_new = |service: &&Object| watcher.get(Kind::Service, service.name()).is_none() && !moves(service);

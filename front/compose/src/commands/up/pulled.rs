@@ -32,13 +32,8 @@ pub(super) async fn read(cluster: &Cluster) -> anyhow::Result<Pulled> {
     })
 }
 
+/// Replaces the record, or deletes it if `pulled` is empty.
 pub(in crate::commands) async fn write(cluster: &Cluster, pulled: &Pulled) -> anyhow::Result<()> {
-    if pulled.is_empty() {
-        return delete(cluster).await;
-    }
-    cluster.write_record(NAME, &[(KEY.to_owned(), serde_json::to_string(pulled)?)].into()).await
-}
-
-pub(in crate::commands) async fn delete(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.write_record(NAME, &BTreeMap::new()).await
+    let entry = (KEY.to_owned(), serde_json::to_string(pulled)?);
+    cluster.write_record(NAME, &[entry].into_iter().filter(|_| !pulled.is_empty()).collect()).await
 }

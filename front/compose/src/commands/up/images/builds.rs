@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use corten_cli::build::remote;
+
 use super::{Image, Options, Policy, Resolver, deployed_reference, policy};
 use crate::commands::up::build;
 use crate::images::LocalImage;
@@ -58,9 +60,9 @@ impl Resolver<'_> {
         let policy = policy(service, options.pull)?;
         let is_present = if let Some(images) = &self.connection.images {
             images.find(&image).await.map_err(|error| service.error(format!("{error:#}")))?.is_some()
-        } else if let Some(found) = self.connection.remote.find(&self.cluster.namespace, &image).await? {
+        } else if let Some(found) = remote::find(&self.connection.builder, &self.cluster.namespace, &image).await? {
             let is_pulled = is_named && policy == Policy::Always && self.pull(name).await.is_ok();
-            return Ok(if is_pulled { Source::Name } else { self.unless_superseded(name, found, live) });
+            return Ok(if is_pulled { Source::Name } else { self.unless_superseded(name, found.into(), live) });
         } else {
             is_named && is_deployed(live, name, &image)
         };

@@ -25,7 +25,7 @@ use crate::translate::{Target, Workload};
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// The options of `up` and `run` that concern images.
-#[derive(clap::Args, Default)]
+#[derive(clap::Args, Clone, Copy, Default)]
 #[group(skip)]
 pub(in crate::commands) struct Options {
     /// Build images even if they exist

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
+use corten_cli::build::{Dockerfile, Options, Progress, remote};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Image, Resolver};
-use crate::images::BuildRequest;
+use crate::commands::up::build::platform;
 use crate::names;
 use crate::object::Object;
 use crate::translate::required_architecture;
@@ -90,15 +91,16 @@ impl Resolver<'_> {
         eprintln!("{service}: reading {name}");
         self.cluster.ensure_namespace().await?;
         let context = tempfile::tempdir()?;
-        let request = BuildRequest {
-            context: context.path().display().to_string(),
-            dockerfile_inline: Some("ARG IMAGE=scratch\nFROM $IMAGE\n".to_owned()),
-            args: [("IMAGE".to_owned(), image.reference.as_deref().unwrap_or(name).to_owned())].into(),
-            architecture: required_architecture(service, &self.project.defined[service])?.map(str::to_owned),
+        let options = Options {
+            context: context.path().to_owned(),
+            dockerfile: Dockerfile::Inline(b"ARG IMAGE=scratch\nFROM $IMAGE\n".into()),
+            build_args: [("IMAGE".to_owned(), image.reference.as_deref().unwrap_or(name).to_owned())].into(),
+            platform: required_architecture(service, &self.project.defined[service])?.map(platform),
             pull: image.is_unresolved,
-            ..BuildRequest::default()
+            progress: Progress::Quiet,
+            ..Options::default()
         };
-        Settings::new(name, self.connection.remote.inspect(&self.cluster.namespace, &request).await?)
+        Settings::new(name, remote::inspect(&self.connection.builder, &self.cluster.namespace, &options).await?.config)
     }
 }
 

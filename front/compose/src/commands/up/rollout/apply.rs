@@ -161,10 +161,6 @@ fn moved_route(workload: &Workload, previous: &[Object]) -> Vec<Object> {
     let [old, new] = [previous, &workload.network].map(|all| all.iter().find(|it| it.kind() == Kind::Ingress));
 
     let moved = old.zip(new).filter(|(old, new)| backend(old) != backend(new));
-    workload
-        .network
-        .iter()
-        .filter(|object| moved.is_some_and(|(_, new)| new.name() == object.name()))
-        .cloned()
-        .collect()
+    let name = moved.map(|(_, new)| new.name());
+    workload.network.iter().filter(|object| Some(object.name()) == name).cloned().collect()
 }

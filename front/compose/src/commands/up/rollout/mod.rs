@@ -41,7 +41,7 @@ pub(in crate::commands) struct Rollout<'a> {
     cluster: &'a Cluster,
     manifests: &'a Manifests,
     /// `None` if the manifests come from the cluster, so that their volumes and directories exist.
-    target: Option<&'a Target>,
+    pub(super) target: Option<&'a Target>,
     /// The services whose tag may stand for another image than the one that they run.
     pub(super) unchecked: BTreeSet<String>,
     /// The project's objects, if the workloads are known to need no change of the others.
@@ -66,12 +66,9 @@ struct Applied {
 }
 
 impl<'a> Rollout<'a> {
-    pub(in crate::commands) async fn start(
-        cluster: &'a Cluster,
-        manifests: &'a Manifests,
-        target: Option<&'a Target>,
-    ) -> anyhow::Result<Self> {
-        Ok(Self::new(cluster, manifests, target, Self::watch(cluster).await?))
+    /// Starts the rollout of manifests that come from the cluster.
+    pub(in crate::commands) async fn start(cluster: &'a Cluster, manifests: &'a Manifests) -> anyhow::Result<Self> {
+        Ok(Self::new(cluster, manifests, Self::watch(cluster).await?))
     }
 
     /// Starts the watches that a rollout needs.
@@ -79,16 +76,11 @@ impl<'a> Rollout<'a> {
         Watcher::start(cluster, &[Kind::Pod, Kind::Deployment, Kind::Job, Kind::Service, Kind::Slice]).await
     }
 
-    pub(super) fn new(
-        cluster: &'a Cluster,
-        manifests: &'a Manifests,
-        target: Option<&'a Target>,
-        watcher: Watcher,
-    ) -> Self {
+    pub(super) fn new(cluster: &'a Cluster, manifests: &'a Manifests, watcher: Watcher) -> Self {
         Self {
             cluster,
             manifests,
-            target,
+            target: None,
             unchecked: BTreeSet::new(),
             existing: None,
             watcher,
@@ -105,10 +97,8 @@ impl<'a> Rollout<'a> {
         until: Until<'_>,
         timeout: Option<Duration>,
     ) -> anyhow::Result<()> {
-        match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), Box::pin(self.converge(until))).await {
-            Ok(result) => result,
-            Err(_) => Err(self.timeout_error(timeout.unwrap_or_default())),
-        }
+        let result = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), Box::pin(self.converge(until))).await;
+        result.map_err(|_| self.timeout_error(timeout.unwrap_or_default()))?
     }
 
     pub(in crate::commands) async fn run(mut self, until: Until<'_>, timeout: Option<Duration>) -> anyhow::Result<()> {
@@ -172,12 +162,8 @@ impl<'a> Rollout<'a> {
 
     /// Returns whether a service has dependents, and none of them requires it.
     fn is_optional(&self, workload: &Workload) -> bool {
-        let uses = self
-            .manifests
-            .workloads
-            .iter()
-            .flat_map(|other| &other.dependencies)
-            .filter(|dependency| dependency.name == workload.name);
+        let dependencies = self.manifests.workloads.iter().flat_map(|other| &other.dependencies);
+        let uses = dependencies.filter(|dependency| dependency.name == workload.name);
         uses.map(|dependency| !dependency.required).reduce(|all, optional| all && optional).unwrap_or(false)
     }
 
@@ -192,10 +178,8 @@ impl<'a> Rollout<'a> {
                 (Progress::Done, _)
                 | (Progress::Started(_) | Progress::Failed(Failure { pod: Some(_), .. }), Condition::Started) => {}
                 (Progress::Failed(failure), _) if dependency.required => {
-                    return Err(self
-                        .explain(other, failure)
-                        .await
-                        .context(format!("a dependency of {} failed", workload.name)));
+                    let error = self.explain(other, failure).await;
+                    return Err(error.context(format!("a dependency of {} failed", workload.name)));
                 }
                 (Progress::Failed(failure), _) => {
                     warnings.push(format!("optional dependency {} {}", other.name, failure.reason));
@@ -303,8 +287,7 @@ impl<'a> Rollout<'a> {
         let mut message = format!("{} {}", workload.name, failure.reason);
         let Some(pod) = failure.pod else { return anyhow!(message) };
         let params = ListParams::default().fields(&format!("involvedObject.name={pod},reason=Unhealthy"));
-        let events =
-            self.cluster.search(Kind::Event, Some(&self.cluster.namespace), &params).await.unwrap_or_default().0;
+        let events = self.cluster.select(Kind::Event, &params).await.unwrap_or_default();
         if let Some(event) = events.last().and_then(Object::typed::<Event>).filter(|_| failure.is_unhealthy) {
             message += &format!("\n  {}", text(&event.message).trim());
         }

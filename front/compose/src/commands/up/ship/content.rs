@@ -5,11 +5,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use corten_cli::build::{Dockerfile, Options};
 use corten_platform::{canonicalize, file_mode};
 use serde_json::json;
 
 use super::decide::Local;
-use crate::images::BuildRequest;
 use crate::translate::files::{File, ROOT};
 
 /// Limits for a Secret. Each `up` sends it, and each file is an entry in the pod.
@@ -84,7 +84,7 @@ impl Source {
     }
 
     /// Returns the build of an image with the files. It may use the empty directory `scratch`.
-    pub(super) fn build_request(&self, tag: &str, scratch: &Path) -> anyhow::Result<BuildRequest> {
+    pub(super) fn build_request(&self, tag: &str, scratch: &Path) -> anyhow::Result<Options> {
         let path = canonicalize(&self.path)?;
         let (context, from) = if path.is_dir() {
             (&*path, ".")
@@ -102,12 +102,8 @@ impl Source {
         // This also takes the place of the directory's own `.dockerignore`, which a bind mount does not apply.
         fs::write(scratch.join("Dockerfile.dockerignore"), format!("{ignored}.git\n**/{FINDER_FILE}\n"))?;
         fs::write(scratch.join("Dockerfile"), dockerfile)?;
-        Ok(BuildRequest {
-            context: context.display().to_string(),
-            dockerfile: Some(scratch.join("Dockerfile")),
-            tags: vec![tag.to_owned()],
-            ..BuildRequest::default()
-        })
+        let dockerfile = Dockerfile::Path(scratch.join("Dockerfile"));
+        Ok(Options { context: context.to_owned(), dockerfile, tags: vec![tag.to_owned()], ..Options::default() })
     }
 }
 

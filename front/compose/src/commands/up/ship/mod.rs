@@ -133,11 +133,10 @@ pub(super) async fn upload(
             let is_preview = cluster.expiry().await?.is_some();
             let tag = if is_preview { &format!("{}/{tag}", names::PREVIEW_IMAGES) } else { tag };
             let request = source.build_request(tag, scratch.path())?;
-            let image = connection.remote.build(&cluster.namespace, &request).await?;
-            image.pinned.context("its image has no digest")
+            corten_cli::build::remote::build(&connection.builder, &cluster.namespace, &request).await
         };
         let image = build.await.with_context(|| format!("cannot copy {} to the cluster", source.path.display()))?;
-        files.insert(key.clone(), Content::Image(image));
+        files.insert(key.clone(), Content::Image(image.reference));
     }
     Ok(())
 }
@@ -179,11 +178,8 @@ impl Shipment {
             None => {
                 let tag = format!("{}-files-{}", cluster.scope.name(mount.service), names::hash(target.as_bytes()));
                 // A dry run keeps this name.
-                let image = mount
-                    .live
-                    .and_then(|volume| volume.image.as_ref()?.reference.as_deref())
-                    .unwrap_or(&tag)
-                    .to_owned();
+                let live = mount.live.and_then(|volume| volume.image.as_ref()?.reference.clone());
+                let image = live.unwrap_or_else(|| tag.clone());
                 self.uploads.push(Upload { key: key.clone(), tag, source });
                 Content::Image(image)
             }
