@@ -1,6 +1,7 @@
-//! Single-line formatting of error chains.
+//! Single-line formatting of error chains, and missing files as `None`.
 
 use std::error::Error;
+use std::io;
 
 /// `error` and its causes on one line: `cannot pull web:1: cannot connect: refused`.
 ///
@@ -17,6 +18,14 @@ pub fn chain(error: &dyn Error) -> String {
         source = cause.source();
     }
     text
+}
+
+/// Turns the error `NotFound` into `None`, for a file that need not exist.
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 #[cfg(test)]

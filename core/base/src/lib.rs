@@ -42,7 +42,7 @@ pub use blocking::{blocking, run_blocking_inline, try_blocking};
 pub use clock::Clock;
 #[cfg(target_os = "linux")]
 pub use connection_limiter::{ConnectionLimiter, ConnectionSlot};
-pub use error::chain;
+pub use error::{chain, if_found};
 #[cfg(target_os = "linux")]
 pub use file_watch::FileWatch;
 pub use jiff::Timestamp;
