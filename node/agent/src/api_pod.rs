@@ -38,6 +38,16 @@ pub(crate) fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<ListedCont
     containers(pod.spec.as_ref()?).find(|(_, container)| container.name == name)
 }
 
+/// The init containers and then the main containers.
+pub(crate) fn regular_containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
+}
+
+/// The pod's scheduling priority.
+pub(crate) fn priority(pod: &Pod) -> i32 {
+    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
+}
+
 /// Converts an ephemeral container, which has the same fields except those the API forbids: ports, probes, hooks,
 /// resources.
 fn as_container(ephemeral: &EphemeralContainer) -> Container {

@@ -7,12 +7,11 @@ use corten_api::quantity::Quantity;
 use crate::memory_qos;
 use crate::node_info::NodeInfo;
 use crate::ports::Resources;
-use crate::resources::{self, HUGE_PAGES, amount, requested};
+use crate::resources::{self, HUGE_PAGES, amounts_of, requested};
 
 /// Returns the cgroup settings of a new container, including the immutable ones.
 pub(crate) fn new_container(pod: &Pod, container: &Container, node: &NodeInfo) -> Resources {
-    let limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
-    let huge_pages = huge_pages(node, |name| amount(limits, name));
+    let huge_pages = huge_pages(node, |name| amounts_of(container, name).1);
     Resources { huge_pages, ..container_with_qos(pod, container, node) }
 }
 

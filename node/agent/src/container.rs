@@ -17,7 +17,7 @@ use crate::devices::RunOptions;
 use crate::env::{EnvInputs, config_error, environment, expand};
 use crate::node_info::NodeInfo;
 use crate::ports::{ContainerSpec, Image, PodExtensions, PodSpec, PortError};
-use crate::security::{Security, is_privileged};
+use crate::security::{self, is_privileged};
 use crate::sources::PodSources;
 use crate::volumes::PodVolumes;
 use crate::{cgroup_settings, files, pod_options, resources, signals, sysctls};
@@ -91,7 +91,7 @@ pub(crate) struct StartParams<'a> {
 pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSpec, PortError> {
     let StartParams { pod, container, images, sources, volumes, log_dir, id, attempt, target, device_options } = start;
     let image = &images.image;
-    let security = Security::resolve(pod, container, image, volumes.node())?;
+    let security = security::resolve(pod, container, image, volumes.node())?;
     let objects = sources.objects().await.map_err(config_error)?;
     let options = PodOptions::of(pod);
     let services = if options.omit_api_variables == Some(true) { Vec::new() } else { volumes.services().await };
@@ -132,16 +132,7 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         cwd: image.resolve_working_dir(container.working_dir.as_deref().unwrap_or_default()),
         mounts: device_options.with_mounts(mounts),
         image_volumes: image.volumes.clone(),
-        devices: devices.into_iter().chain(device_options.devices()).collect(),
-        user: security.user,
-        cap_add: security.cap_add,
-        cap_drop: security.cap_drop,
-        privileged: security.privileged,
-        read_only_root: security.read_only_root,
-        no_new_privileges: security.no_new_privileges,
-        seccomp: security.seccomp,
-        app_armor: security.app_armor,
-        unmasked: security.unmasked,
+        devices: devices.into_iter().chain(device_options.devices).collect(),
         resources: cgroup_settings::new_container(pod, container, volumes.node()),
         log_path,
         tty,
@@ -151,7 +142,7 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         stop_signal: signals::of_container(container).unwrap_or_else(|| image.signal()),
         oom_score_adj: resources::oom_score_adj(pod, container, volumes.node().memory_capacity),
         target,
-        extensions: None,
+        ..security
     };
     if container_named(pod, &container.name).is_some_and(|(kind, _)| kind != ContainerKind::Ephemeral) {
         pod_options::apply_to_container(&options, &mut spec);

@@ -20,6 +20,7 @@ pub mod ports;
 mod signals;
 #[cfg(test)]
 mod testing;
+mod varint;
 
 mod image;
 mod machine;
@@ -133,7 +134,7 @@ impl Agent {
     pub fn new(mut config: Config) -> Arc<Self> {
         let metrics = Arc::<Metrics>::default();
         config.runtime = Arc::new(InstrumentedRuntime { inner: config.runtime, metrics: Arc::clone(&metrics) });
-        let lookup = Lookup::new(Arc::clone(&config.runtime)).with_metrics(metrics);
+        let lookup = Lookup::new(Arc::clone(&config.runtime), metrics);
         let config = Arc::new(config);
         let stats = Arc::new(Stats::new(Arc::clone(&config), lookup.clone()));
         let (live, archive) = (log_root(&config.data_dir), log_archive(&config.data_dir));
@@ -180,12 +181,12 @@ impl Agent {
                 lookup: self.lookup(),
             };
             let (node_info, volume_recorder) = (Arc::clone(&node), Arc::clone(&recorder));
-            let volumes =
-                Volumes::new(&config.data_dir, node_info, Arc::clone(&sources), volume_recorder, clock, random)
-                    .with_secrets_in_memory(config.secrets_in_memory)
-                    .with_images(config.volume_images.clone())
-                    .with_docker_socket(config.docker_socket.clone())
-                    .with_plugins(config.plugins);
+            let mut volumes =
+                Volumes::new(&config.data_dir, node_info, Arc::clone(&sources), volume_recorder, clock, random);
+            volumes.secrets_in_memory = config.secrets_in_memory;
+            volumes.images.clone_from(&config.volume_images);
+            volumes.docker_socket.clone_from(&config.docker_socket);
+            volumes.has_plugins = config.plugins;
             // One handler per plugin type.
             let registry =
                 Registry::new(&config.data_dir, vec![Arc::clone(volumes.csi()) as _, Arc::clone(&devices) as _]);
@@ -280,7 +281,7 @@ impl Agent {
                 () = generations.publish(&config.client, own_node, name) => {}
                 Some(()) = OptionFuture::from(image_support) => {}
                 Some(()) = OptionFuture::from(replicas) => {}
-                () = metrics_history::record(config, &self.lookup, &self.stats) => {}
+                () = metrics_history::record(config, &self.stats) => {}
                 () = disk_monitor.run(eviction_manager.node_fs(), &disk_filling) => {}
                 () = self.warnings.run() => {}
                 () = eviction_manager.run(&pressure) => {}

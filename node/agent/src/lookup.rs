@@ -115,25 +115,27 @@ impl PodView {
     pub fn container(&self, name: &str) -> Option<&ContainerView> {
         self.containers.iter().find(|container| container.name == name)
     }
+
+    /// Whether any container is running.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.containers.iter().any(|container| container.running)
+    }
 }
 
 impl Lookup {
     /// Creates an empty lookup.
-    pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
+    pub(crate) fn new(runtime: Arc<dyn Runtime>, metrics: Arc<Metrics>) -> Self {
         let (changed, volumes) = (watch::Sender::new(0), Arc::default());
         Self {
             runtime,
             pods: Arc::default(),
             changed,
             probes: Arc::default(),
-            metrics: Arc::default(),
+            metrics,
             volumes,
             builds: Arc::default(),
         }
-    }
-
-    pub(crate) fn with_metrics(self, metrics: Arc<Metrics>) -> Self {
-        Self { metrics, ..self }
     }
 
     /// Returns the agent's metrics.
@@ -144,7 +146,7 @@ impl Lookup {
     /// Creates a lookup with a snapshot of one pod that no agent manages, so that the node's server can reach it.
     #[must_use]
     pub fn with_pod(runtime: Arc<dyn Runtime>, namespace: &str, name: &str, view: PodView) -> Self {
-        let lookup = Self::new(runtime);
+        let lookup = Self::new(runtime, Arc::default());
         lookup.publish(namespace, name, view);
         lookup
     }
@@ -166,6 +168,12 @@ impl Lookup {
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
+    }
+
+    /// Waits until no pod matches.
+    pub(crate) async fn wait_until_none(&self, matches: impl Fn(&PodView) -> bool) {
+        let mut changes = self.changes();
+        while self.pods().iter().any(|view| matches(view)) && changes.changed().await.is_ok() {}
     }
 
     /// Returns the container runtime.

@@ -14,6 +14,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
+use corten_base::if_found;
+
 use crate::config::log_root;
 use crate::ports::ContainerState;
 
@@ -141,12 +143,9 @@ fn children(directory: &Path) -> Vec<PathBuf> {
 
 /// Removes a directory or a link, if it exists.
 fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(io::Error::new(error.kind(), format!("{}: {error}", path.display())))
-        }
-        _ => Ok(()),
-    }
+    if_found(fs::remove_dir_all(path))
+        .map(drop)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
 /// Copies directories and regular files.

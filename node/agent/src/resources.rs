@@ -8,6 +8,7 @@ use corten_api::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use corten_api::quantity::Quantity;
 
+use crate::api_pod::{priority, regular_containers};
 use crate::ports::Resources;
 
 /// Prefix of huge page resource names; the page size follows.
@@ -33,7 +34,7 @@ pub(crate) fn qos(pod: &Pod) -> &'static str {
     let parts: Vec<&ResourceRequirements> = match pod_level {
         Some(pod_level) => vec![pod_level],
         None => {
-            let containers: Vec<_> = all_containers(spec).collect();
+            let containers: Vec<_> = regular_containers(pod).collect();
             all_limited = containers.iter().all(|container| container.resources.is_some());
             containers.into_iter().filter_map(|container| container.resources.as_ref()).collect()
         }
@@ -41,8 +42,7 @@ pub(crate) fn qos(pod: &Pod) -> &'static str {
     for part in parts {
         let mut limited = 0;
         for name in ["cpu", "memory"] {
-            let request = amount(part.requests.as_ref(), name);
-            let limit = amount(part.limits.as_ref(), name);
+            let (request, limit) = amounts_in(Some(part), name);
             for (sum, amount) in [(&mut sums.0, request), (&mut sums.1, limit)] {
                 if !amount.is_zero() {
                     *sum.entry(name).or_insert(Quantity::ZERO) += amount;
@@ -82,17 +82,13 @@ pub(crate) fn pod(pod: &Pod) -> Resources {
         return Resources { cpu_shares: Some(shares(0)), ..Resources::default() };
     }
     let limit = |name: &str| {
-        let pod_level = spec
-            .resources
-            .as_ref()
-            .and_then(|pod_level| pod_level.limits.as_ref())
-            .map(|limits| amount(Some(limits), name));
-        if let Some(pod_level) = pod_level.filter(|pod_level| !pod_level.is_zero()) {
+        let (_, pod_level) = amounts_in(spec.resources.as_ref(), name);
+        if !pod_level.is_zero() {
             return Some(pod_level + overhead(spec, name));
         }
-        let limit_of = |container: &Container| amount(requests_and_limits(container.resources.as_ref()).1, name);
+        let limit_of = |container: &Container| amounts_of(container, name).1;
         // If any container has no limit, neither has the pod.
-        let all_limited = all_containers(spec).all(|container| !limit_of(container).is_zero());
+        let all_limited = regular_containers(pod).all(|container| !limit_of(container).is_zero());
         all_limited.then(|| total(spec, limit_of) + overhead(spec, name))
     };
     Resources {
@@ -106,24 +102,19 @@ pub(crate) fn pod(pod: &Pod) -> Resources {
 /// Returns a pod's request for a resource, including overhead.
 pub(crate) fn requested(pod: &Pod, name: &str) -> Quantity {
     let Some(spec) = &pod.spec else { return Quantity::ZERO };
-    let pod_level = spec
-        .resources
-        .as_ref()
-        .and_then(|pod_level| pod_level.requests.as_ref())
-        .map(|requests| amount(Some(requests), name));
-    let request_of = |container: &Container| amount(requests_and_limits(container.resources.as_ref()).0, name);
-    pod_level.filter(|pod_level| !pod_level.is_zero()).unwrap_or_else(|| total(spec, request_of)) + overhead(spec, name)
+    let (pod_level, _) = amounts_in(spec.resources.as_ref(), name);
+    let request = if pod_level.is_zero() { total(spec, |container| amounts_of(container, name).0) } else { pod_level };
+    request + overhead(spec, name)
 }
 
 /// Returns a container's `oom_score_adj`: the smaller its memory request, the higher the score.
 pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> i32 {
-    let critical = pod.spec.as_ref().and_then(|spec| spec.priority).is_some_and(|priority| priority >= NODE_CRITICAL);
     match qos(pod) {
-        _ if critical => GUARANTEED_SCORE,
+        _ if priority(pod) >= NODE_CRITICAL => GUARANTEED_SCORE,
         "Guaranteed" => GUARANTEED_SCORE,
         "BestEffort" => BEST_EFFORT_SCORE,
         _ => {
-            let request = i128::from(amount(requests_and_limits(container.resources.as_ref()).0, "memory").units());
+            let request = i128::from(amounts_of(container, "memory").0.units());
             let share = 1000 * request / i128::from(memory_capacity.max(1));
             // Stay between the scores of Guaranteed and BestEffort pods.
             i32::try_from(1000 - share).unwrap_or(0).clamp(BEST_EFFORT_SCORE + GUARANTEED_SCORE, BEST_EFFORT_SCORE - 1)
@@ -152,24 +143,21 @@ pub(crate) fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-fn all_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
-    spec.init_containers.iter().flatten().chain(&spec.containers)
-}
-
 type Amounts = BTreeMap<String, ApiQuantity>;
-
-fn requests_and_limits(resources: Option<&ResourceRequirements>) -> (Option<&Amounts>, Option<&Amounts>) {
-    resources.map_or((None, None), |resources| (resources.requests.as_ref(), resources.limits.as_ref()))
-}
 
 /// Returns a container's request and limit for a resource; zero if unset.
 pub(crate) fn amounts_of(container: &Container, name: &str) -> (Quantity, Quantity) {
-    let (requests, limits) = requests_and_limits(container.resources.as_ref());
-    (amount(requests, name), amount(limits, name))
+    amounts_in(container.resources.as_ref(), name)
+}
+
+/// The request and the limit of a resource in a container's or a pod's requirements.
+pub(crate) fn amounts_in(resources: Option<&ResourceRequirements>, name: &str) -> (Quantity, Quantity) {
+    let Some(resources) = resources else { return (Quantity::ZERO, Quantity::ZERO) };
+    (amount(resources.requests.as_ref(), name), amount(resources.limits.as_ref(), name))
 }
 
 /// Returns a quantity, or zero if absent. The API server has validated its syntax.
-pub(crate) fn amount(amounts: Option<&Amounts>, name: &str) -> Quantity {
+fn amount(amounts: Option<&Amounts>, name: &str) -> Quantity {
     amounts
         .and_then(|amounts| amounts.get(name))
         .and_then(|text| Quantity::from_api(text).ok())
@@ -202,7 +190,7 @@ mod tests {
     fn check(spec: Value, expect: &Expect) {
         let given: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
         let mut lines = format!("{} {}\n", qos(&given), show(pod(&given)));
-        for one in all_containers(given.spec.as_ref().expect("a spec")) {
+        for one in regular_containers(&given) {
             let score = oom_score_adj(&given, one, 1 << 30);
             lines += &format!("{} {} oom={score}\n", one.name, show(container(one)));
         }

@@ -4,55 +4,46 @@ use corten_api::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityCont
 
 use crate::env::config_error;
 use crate::node_info::NodeInfo;
-use crate::ports::{AppArmor, Image, PortError, Seccomp, User};
+use crate::ports::{AppArmor, ContainerSpec, Image, PortError, Seccomp, User};
 
 /// Whether a container is privileged.
 pub(crate) fn is_privileged(container: &Container) -> bool {
     container.security_context.as_ref().is_some_and(|context| context.privileged == Some(true))
 }
 
-/// The effective security settings of a container.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Security {
-    pub(crate) user: User,
-    pub(crate) cap_add: Vec<String>,
-    pub(crate) cap_drop: Vec<String>,
-    pub(crate) privileged: bool,
-    pub(crate) read_only_root: bool,
-    pub(crate) no_new_privileges: bool,
-    pub(crate) seccomp: Seccomp,
-    pub(crate) app_armor: AppArmor,
-    pub(crate) unmasked: bool,
-}
-
-impl Security {
-    /// Merges the settings of pod, container and image.
-    pub(crate) fn resolve(pod: &Pod, container: &Container, image: &Image, node: &NodeInfo) -> Result<Self, PortError> {
-        let pod_context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
-        let context = container.security_context.clone().unwrap_or_default();
-        let user = user(&pod_context, &context, image)?;
-        check_not_root(pod, container, &pod_context, &context, image)?;
-        let privileged = is_privileged(container);
-        let names = |list: Option<Vec<String>>| -> Vec<String> {
-            let bare = |name: String| {
-                let name = name.to_uppercase();
-                name.strip_prefix("CAP_").map(str::to_owned).unwrap_or(name)
-            };
-            list.unwrap_or_default().into_iter().map(bare).collect()
+/// Merges the settings of pod, container and image.
+/// All other fields of the returned spec have their defaults.
+pub(crate) fn resolve(
+    pod: &Pod,
+    container: &Container,
+    image: &Image,
+    node: &NodeInfo,
+) -> Result<ContainerSpec, PortError> {
+    let pod_context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
+    let context = container.security_context.clone().unwrap_or_default();
+    let user = user(&pod_context, &context, image)?;
+    check_not_root(pod, container, &pod_context, &context, image)?;
+    let privileged = is_privileged(container);
+    let names = |list: Option<Vec<String>>| -> Vec<String> {
+        let bare = |name: String| {
+            let name = name.to_uppercase();
+            name.strip_prefix("CAP_").map(str::to_owned).unwrap_or(name)
         };
-        let capabilities = context.capabilities.clone().unwrap_or_default();
-        Ok(Self {
-            user,
-            cap_add: names(capabilities.add),
-            cap_drop: names(capabilities.drop),
-            privileged,
-            read_only_root: context.read_only_root_filesystem == Some(true),
-            no_new_privileges: context.allow_privilege_escalation == Some(false),
-            seccomp: seccomp(&pod_context, &context, privileged, node)?,
-            app_armor: app_armor(pod, container),
-            unmasked: context.proc_mount.as_deref() == Some("Unmasked"),
-        })
-    }
+        list.unwrap_or_default().into_iter().map(bare).collect()
+    };
+    let capabilities = context.capabilities.clone().unwrap_or_default();
+    Ok(ContainerSpec {
+        user,
+        cap_add: names(capabilities.add),
+        cap_drop: names(capabilities.drop),
+        privileged,
+        read_only_root: context.read_only_root_filesystem == Some(true),
+        no_new_privileges: context.allow_privilege_escalation == Some(false),
+        seccomp: seccomp(&pod_context, &context, privileged, node)?,
+        app_armor: app_armor(pod, container),
+        unmasked: context.proc_mount.as_deref() == Some("Unmasked"),
+        ..ContainerSpec::default()
+    })
 }
 
 fn user(pod_context: &PodSecurityContext, context: &SecurityContext, image: &Image) -> Result<User, PortError> {
@@ -164,10 +155,10 @@ mod tests {
         }));
         let image = Image { user: image_user.to_owned(), ..Image::default() };
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
-        let shown = match Security::resolve(&pod, container, &image, &NodeInfo::example()) {
+        let shown = match resolve(&pod, container, &image, &NodeInfo::example()) {
             Ok(security) => {
                 let User { name, uid, gid, groups, strict } = security.user;
-                let Security { cap_add, cap_drop, privileged, read_only_root, seccomp, unmasked, .. } = security;
+                let ContainerSpec { cap_add, cap_drop, privileged, read_only_root, seccomp, unmasked, .. } = security;
                 format!(
                     "user={name:?} uid={uid:?} gid={gid:?} groups={groups:?} strict={strict}\n\
                      add={cap_add:?} drop={cap_drop:?} privileged={privileged} read_only={read_only_root} no_new={} \

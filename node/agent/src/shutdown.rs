@@ -9,7 +9,7 @@ use corten_api::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::api_pod::{grace_of, is_terminal};
+use crate::api_pod::{grace_of, is_terminal, priority};
 use crate::config::ShutdownGracePeriod;
 use crate::lookup::{Lookup, PodView};
 
@@ -49,12 +49,10 @@ impl NodeShutdown {
             let periods: GracePeriods =
                 pods.iter().map(|view| (view.uid.clone(), grace.time.min(pod_grace_period(&view.pod)))).collect();
             self.0.send_modify(|all| all.get_or_insert_default().extend(periods.clone()));
-            let runs = |view: &PodView| {
-                periods.contains_key(&view.uid) && view.containers.iter().any(|container| container.running)
-            };
-            wait_until_none(lookup, grace.time, runs).await;
+            let runs = |view: &PodView| periods.contains_key(&view.uid) && view.is_running();
+            let _ = timeout(grace.time, lookup.wait_until_none(runs)).await;
         }
-        wait_until_none(lookup, STATUS_TIMEOUT, |view| !is_terminal(&view.pod)).await;
+        let _ = timeout(STATUS_TIMEOUT, lookup.wait_until_none(|view| !is_terminal(&view.pod))).await;
     }
 }
 
@@ -65,15 +63,7 @@ fn pod_grace_period(pod: &Pod) -> Duration {
 /// Returns the index of a pod's priority group: the last entry at or below its priority, else the first. `graces` is
 /// sorted.
 fn priority_group(graces: &[ShutdownGracePeriod], pod: &Pod) -> usize {
-    let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
-    graces.partition_point(|grace| grace.priority <= priority).saturating_sub(1)
-}
-
-/// Waits until no pod matches the predicate, or the time limit expires.
-async fn wait_until_none(lookup: &Lookup, limit: Duration, predicate: impl Fn(&PodView) -> bool) {
-    let mut changes = lookup.changes();
-    let predicate = || lookup.pods().iter().any(|view| predicate(view));
-    let _ = timeout(limit, async { while predicate() && changes.changed().await.is_ok() {} }).await;
+    graces.partition_point(|grace| grace.priority <= priority(pod)).saturating_sub(1)
 }
 
 #[cfg(test)]

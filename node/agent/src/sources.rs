@@ -78,19 +78,9 @@ impl Sources {
     pub(crate) fn watch_pod(&self, pod: &Pod) -> PodSources {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let names = References::from_pod(pod);
-        let config_maps = names.config_maps.into_iter().map(|name| {
-            let object = self.config_maps.watch(&self.client, namespace, &name);
-            (name, object)
-        });
-        let secrets = names.secrets.into_iter().map(|name| {
-            let object = self.secrets.watch(&self.client, namespace, &name);
-            (name, object)
-        });
-        let claims = names.claims.into_iter().map(|name| {
-            let object = self.claims.watch(&self.client, namespace, &name);
-            (name, object)
-        });
-        let (config_maps, secrets, claims) = (config_maps.collect(), secrets.collect(), claims.collect());
+        let config_maps = self.config_maps.watch_all(&self.client, namespace, names.config_maps);
+        let secrets = self.secrets.watch_all(&self.client, namespace, names.secrets);
+        let claims = self.claims.watch_all(&self.client, namespace, names.claims);
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let is_external =
             |volume: &Volume| volume.csi.is_some() || volume.nfs.is_some() || claim_of(pod, volume).is_some();
@@ -201,15 +191,11 @@ pub(crate) struct Changes {
 impl Changes {
     /// Returns when an object has changed since the last call; never if there are none.
     pub(crate) async fn next(&mut self) {
-        let config_maps = any_changed(&mut self.config_maps);
-        let secrets = any_changed(&mut self.secrets);
-        let claims = any_changed(&mut self.claims);
-        let volume_event = next_volume_event(&mut self.volume_events);
         tokio::select! {
-            () = config_maps => {}
-            () = secrets => {}
-            () = claims => {}
-            () = volume_event => {}
+            () = any_changed(&mut self.config_maps) => {}
+            () = any_changed(&mut self.secrets) => {}
+            () = any_changed(&mut self.claims) => {}
+            () = next_volume_event(&mut self.volume_events) => {}
         }
     }
 }
@@ -357,6 +343,15 @@ impl<K> Default for Cache<K> {
 }
 
 impl<K: Kind> Cache<K> {
+    fn watch_all(
+        &self,
+        client: &Client,
+        namespace: &str,
+        names: BTreeSet<String>,
+    ) -> BTreeMap<String, Arc<Watched<K>>> {
+        names.into_iter().map(|name| (name.clone(), self.watch(client, namespace, &name))).collect()
+    }
+
     fn watch(&self, client: &Client, namespace: &str, name: &str) -> Arc<Watched<K>> {
         let mut entries = self.0.lock();
         let key = (namespace.to_owned(), name.to_owned());

@@ -9,7 +9,7 @@ use corten_api::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::api_pod::grace_of;
+use crate::api_pod::{grace_of, priority};
 use crate::lookup::Lookup;
 
 /// Highest priority of each stage. Critical pods stop last, because others may need them (storage drivers, for
@@ -30,8 +30,7 @@ impl Suspension {
 
     /// Whether the pod's stage has begun.
     pub(crate) fn includes(&self, pod: &Pod) -> bool {
-        let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
-        self.0.borrow().is_some_and(|highest| priority <= highest)
+        self.0.borrow().is_some_and(|highest| priority(pod) <= highest)
     }
 
     /// Returns when no container runs, or all grace periods have expired.

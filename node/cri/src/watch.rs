@@ -11,7 +11,7 @@ use std::time::Duration;
 use corten_agent::ports::{Exit, RuntimeEvent};
 use corten_base::Clock;
 use corten_grpc::cri::{PodSandboxState, PodSandboxStatusRequest};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::client::{Client, call_optional};
@@ -48,23 +48,19 @@ impl Watcher {
         Self { client, clock, events, watched: Arc::default() }
     }
 
-    fn watched(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.watched.lock()
-    }
-
     /// Returns whether an ID is still being watched.
     pub(crate) fn is_watching(&self, id: &str) -> bool {
-        self.watched().contains(id)
+        self.watched.lock().contains(id)
     }
 
     /// Stops watching an ID without sending an event. Call before removing the object.
     pub(crate) fn unwatch(&self, id: &str) {
-        self.watched().remove(id);
+        self.watched.lock().remove(id);
     }
 
     /// Sends one event when the object exits, or immediately if it already has. `pid` is its main process.
     pub(crate) fn watch(&self, kind: Kind, pod_uid: &str, id: &str, pid: Option<i32>) {
-        if !self.watched().insert(id.to_owned()) {
+        if !self.watched.lock().insert(id.to_owned()) {
             return;
         }
         let (watcher, pod_uid, id) = (self.clone(), pod_uid.to_owned(), id.to_owned());
@@ -73,7 +69,7 @@ impl Watcher {
             let mut pause = MIN_POLL_INTERVAL;
             while watcher.is_watching(&id) {
                 if let Some(event) = watcher.exit_event(kind, &pod_uid, &id).await {
-                    if watcher.watched().remove(&id) {
+                    if watcher.watched.lock().remove(&id) {
                         let _ = watcher.events.send(event);
                     }
                     return;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api_pod::{ContainerKind, containers};
 use crate::machine::Processor;
-use crate::resources::{amount, qos};
+use crate::resources::{amounts_of, qos};
 
 /// The exclusive CPUs of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,8 +128,7 @@ pub(super) fn exclusive_count(pod: &Pod, container: &Container) -> usize {
     if pod_level.is_some_and(|resources| resources.requests.is_some() || resources.limits.is_some()) {
         return 0;
     }
-    let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-    let cpu = amount(requests, "cpu");
+    let (cpu, _) = amounts_of(container, "cpu");
     if !cpu.is_whole() || qos(pod) != "Guaranteed" { 0 } else { usize::try_from(cpu.units()).unwrap_or(0) }
 }
 

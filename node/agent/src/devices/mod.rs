@@ -32,7 +32,7 @@ use corten_grpc::device_plugin::{Empty, RegisterRequest};
 use corten_grpc::tonic::transport::{Channel, Server};
 use corten_grpc::tonic::{Request, Response, Status, async_trait};
 use kube::ResourceExt;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -86,10 +86,6 @@ impl DeviceManager {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, DeviceState> {
-        self.state.lock()
-    }
-
     /// Subscribes to the device counts for the node status.
     pub(crate) fn counts(&self) -> watch::Receiver<DeviceCounts> {
         self.counts.subscribe()
@@ -97,7 +93,7 @@ impl DeviceManager {
 
     /// Updates the device state and notifies subscribers if the counts changed.
     fn change(&self, change: impl FnOnce(&mut DeviceState)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         change(&mut state);
         let counts = state.counts();
         // Publish under the lock, so that updates cannot be reordered.
@@ -105,7 +101,7 @@ impl DeviceManager {
     }
 
     fn set_options(&self, resource: &str, options: PluginOptions) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.set_options(resource, options) {
             self.checkpoint.save(&*state);
         }
@@ -167,23 +163,23 @@ impl DeviceManager {
     ) -> Result<(), AllocationError> {
         let uid = pod.uid().unwrap_or_default();
         loop {
-            let step = self.state().next_step(pod, is_running);
+            let step = self.state.lock().next_step(pod, is_running);
             match step {
                 Ok(None) => return Ok(()),
                 Ok(Some(Step::Choose(choice))) => {
-                    let prefers = self.state().options(&choice.resource).prefers;
+                    let prefers = self.state.lock().options(&choice.resource).prefers;
                     let preferred = match self.plugin(&choice.resource).filter(|_| prefers) {
                         Some(plugin) => plugin.preferred(&choice).await,
                         None => Vec::new(),
                     };
-                    self.state().reserve(&uid, &choice, &preferred);
+                    self.state.lock().reserve(&uid, &choice, &preferred);
                 }
                 Ok(Some(Step::Allocate(claim))) => {
                     let response = match self.plugin(&claim.resource) {
                         Some(plugin) => plugin.allocate(&claim.devices).await,
                         None => Err("plugin is not registered".to_owned()),
                     };
-                    let mut state = self.state();
+                    let mut state = self.state.lock();
                     match response {
                         Ok(options) => state.set_run_options(&claim, options),
                         Err(why) => {
@@ -213,11 +209,11 @@ impl DeviceManager {
 
     /// Returns the run options for a container's devices, calling PreStartContainer where the plugin requires it.
     pub(crate) async fn run_options(&self, uid: &str, container: &str) -> Result<RunOptions, String> {
-        let claims = self.state().allocations(uid, container);
+        let claims = self.state.lock().allocations(uid, container);
         let mut all = RunOptions::default();
         for claim in claims {
             let resource = &claim.resource;
-            let prepares = self.state().options(resource).prepares;
+            let prepares = self.state.lock().options(resource).prepares;
             if prepares {
                 let plugin =
                     self.plugin(resource).ok_or_else(|| format!("device plugin for {resource} is not registered"))?;
@@ -230,7 +226,7 @@ impl DeviceManager {
 
     /// Releases the devices of all pods for which `keeps` is false.
     pub(crate) fn retain(&self, keeps: impl Fn(&str) -> bool) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.retain(keeps) {
             self.checkpoint.save(&*state);
         }

@@ -70,7 +70,7 @@ pub(super) fn resources_of(pod: &Pod, devices: &DeviceManager, cpus: &CpuManager
         matches!(kind, ContainerKind::Sidecar | ContainerKind::Main)
     });
     let of_container = |name: &str| {
-        let claims = devices.state().allocations(&uid, name);
+        let claims = devices.state.lock().allocations(&uid, name);
         let allocated = claims.iter().flat_map(|claim| claim.devices.iter().map(|id| device(&claim.resource, id)));
         ContainerResources {
             name: name.to_owned(),
@@ -98,7 +98,7 @@ impl PodResourcesLister for PodResourcesService {
         &self,
         _: Request<AllocatableResourcesRequest>,
     ) -> Result<Response<AllocatableResourcesResponse>, Status> {
-        let devices = self.devices()?.state().healthy().map(|(resource, id)| device(resource, id)).collect();
+        let devices = self.devices()?.state.lock().healthy().map(|(resource, id)| device(resource, id)).collect();
         Ok(Response::new(AllocatableResourcesResponse { devices, cpu_ids: numbers(self.cpus.allocatable()) }))
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::run_options::RunOptions;
 use crate::api_pod::{ContainerKind, containers};
-use crate::resources::amount;
+use crate::resources::amounts_of;
 
 /// The devices of one resource allocated to a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,9 +138,8 @@ impl DeviceState {
         let uid = pod.uid().unwrap_or_default();
         let mut reusable: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         for (kind, container) in pod.spec.iter().flat_map(containers) {
-            let limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
             for (resource, entry) in &self.resources {
-                let count = usize::try_from(amount(limits, resource).units()).unwrap_or(0);
+                let count = usize::try_from(amounts_of(&container, resource).1.units()).unwrap_or(0);
                 if count == 0 {
                     continue;
                 }

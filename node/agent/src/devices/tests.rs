@@ -180,5 +180,5 @@ async fn pod_resources_api_reports_allocations() {
     let expected = [(main, vec![format!("{WIDGET}=a")], vec![1]), (plain, Vec::new(), Vec::new())];
     assert_eq!(reported.containers.iter().map(summarize).collect::<Vec<_>>(), expected);
     assert_eq!(cpus.allocatable().to_string(), "1-2");
-    assert_eq!(devices.state().healthy().collect::<Vec<_>>(), [(WIDGET, "a"), (WIDGET, "b")]);
+    assert_eq!(devices.state.lock().healthy().collect::<Vec<_>>(), [(WIDGET, "a"), (WIDGET, "b")]);
 }

@@ -7,8 +7,9 @@ use corten_api::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use corten_api::quantity::Quantity;
 
 use crate::allocatable::Allocatable;
+use crate::api_pod::regular_containers;
 use crate::node_info::NodeInfo;
-use crate::resources::amount;
+use crate::resources::amounts_of;
 
 /// Returns a pod field as text. `ips` are the pod's addresses.
 pub(crate) fn field(path: &str, pod: &Pod, ips: &[IpAddr], node: &NodeInfo) -> Result<String, String> {
@@ -90,22 +91,19 @@ pub(crate) fn resource(
 ) -> Result<String, String> {
     let container = match selector.container_name.as_deref().filter(|name| !name.is_empty()) {
         None => default_container.ok_or_else(|| "the container must be named".to_owned())?,
-        Some(name) => container_named(pod, name).ok_or_else(|| format!("container {name} not found"))?,
+        Some(name) => regular_containers(pod)
+            .find(|container| container.name == name)
+            .ok_or_else(|| format!("container {name} not found"))?,
     };
     let unsupported = || format!("unsupported container resource : {}", selector.resource);
     let (side, name) = selector.resource.split_once('.').ok_or_else(unsupported)?;
-    let resources = container.resources.as_ref();
-    let value = match side {
-        "requests" => amount(resources.and_then(|resources| resources.requests.as_ref()), name),
-        "limits" => {
-            let limit = amount(resources.and_then(|resources| resources.limits.as_ref()), name);
-            match name {
-                "cpu" if limit.is_zero() => Quantity::from_millis(allocatable.cpu_millis),
-                "memory" if limit.is_zero() => Quantity::from_units(allocatable.memory_bytes),
-                "ephemeral-storage" if limit.is_zero() => Quantity::from_units(allocatable.ephemeral_bytes),
-                _ => limit,
-            }
-        }
+    let (request, limit) = amounts_of(container, name);
+    let value = match (side, name) {
+        ("requests", _) => request,
+        ("limits", "cpu") if limit.is_zero() => Quantity::from_millis(allocatable.cpu_millis),
+        ("limits", "memory") if limit.is_zero() => Quantity::from_units(allocatable.memory_bytes),
+        ("limits", "ephemeral-storage") if limit.is_zero() => Quantity::from_units(allocatable.ephemeral_bytes),
+        ("limits", _) => limit,
         _ => return Err(unsupported()),
     };
     let divisor = selector.divisor.as_ref().and_then(|divisor| Quantity::from_api(divisor).ok());
@@ -118,11 +116,6 @@ pub(crate) fn resource(
     };
     let rounded_up = (i128::from(value) + i128::from(divisor) - 1) / i128::from(divisor.max(1));
     Ok(rounded_up.to_string())
-}
-
-fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
-    let spec = pod.spec.as_ref()?;
-    spec.containers.iter().chain(spec.init_containers.iter().flatten()).find(|container| container.name == name)
 }
 
 #[cfg(test)]

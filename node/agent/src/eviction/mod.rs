@@ -215,7 +215,8 @@ impl EvictionManager {
         }
         self.lookup.metrics().count_eviction(signal);
         self.recorder.warning(&self.config.clock, reference(&**pod), "Evicted", why);
-        if tokio::time::timeout(grace, self.wait_until_stopped(view)).await.is_ok() {
+        let stopped = || self.lookup.wait_until_none(|current| current.uid == view.uid && current.is_running());
+        if tokio::time::timeout(grace, stopped()).await.is_ok() {
             return true;
         }
         let running = view.containers.iter().filter(|container| container.running);
@@ -224,18 +225,7 @@ impl EvictionManager {
             // It may have exited in the meantime.
             let _ = self.config.runtime.kill(&view.uid, &id).await;
         }
-        let _ = tokio::time::timeout(POD_CLEANUP_TIMEOUT, self.wait_until_stopped(view)).await;
+        let _ = tokio::time::timeout(POD_CLEANUP_TIMEOUT, stopped()).await;
         true
-    }
-
-    /// Returns when none of the pod's containers runs.
-    async fn wait_until_stopped(&self, view: &PodView) {
-        let mut changes = self.lookup.changes();
-        let (namespace, name) = (view.pod.namespace().unwrap_or_default(), view.pod.name_any());
-        let runs = || {
-            let now = self.lookup.pod(&namespace, &name).filter(|now| now.uid == view.uid);
-            now.is_some_and(|now| now.containers.iter().any(|container| container.running))
-        };
-        while runs() && changes.changed().await.is_ok() {}
     }
 }

@@ -10,8 +10,8 @@ use corten_api::quantity::Quantity;
 use corten_node_settings::Resource;
 
 use super::thresholds::Shortage;
-use crate::api_pod::is_static_pod;
-use crate::resources::{amount, is_sidecar};
+use crate::api_pod::{is_static_pod, priority};
+use crate::resources::{amounts_of, is_sidecar};
 use crate::stats::{PodDiskUsage, PodStats};
 
 /// Minimum priority of cluster-critical pods.
@@ -35,10 +35,6 @@ pub(crate) fn select<'a>(shortage: &Shortage, pods: &'a [Candidate]) -> Option<(
 /// Whether a pod is exempt from eviction: it has critical priority or is a static pod.
 pub(crate) fn is_critical(pod: &Pod) -> bool {
     priority(pod) >= CRITICAL_PRIORITY || is_static_pod(pod)
-}
-
-fn priority(pod: &Pod) -> i32 {
-    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
 fn used(resource: Resource, (stats, space): &Candidate) -> u64 {
@@ -70,8 +66,7 @@ fn running(pod: &Pod) -> impl Iterator<Item = &Container> {
 }
 
 fn request(container: &Container, name: &str) -> u64 {
-    let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-    u64::try_from(amount(requests, name).units()).unwrap_or(0)
+    u64::try_from(amounts_of(container, name).0.units()).unwrap_or(0)
 }
 
 fn message(shortage: &Shortage, stats: &PodStats, space: Option<&PodDiskUsage>) -> String {
@@ -126,8 +121,7 @@ pub(crate) fn has_limits(pod: &Pod) -> bool {
 }
 
 fn limit(container: &Container) -> Option<Quantity> {
-    let limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
-    Some(amount(limits, STORAGE)).filter(|limit| !limit.is_zero())
+    Some(amounts_of(container, STORAGE).1).filter(|limit| !limit.is_zero())
 }
 
 /// Returns the eviction message if a pod exceeds a local storage limit.

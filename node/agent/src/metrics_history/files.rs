@@ -7,6 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use corten_base::if_found;
+
 use super::segment::{self, Encoder, Subject, Values};
 
 const EXTENSION: &str = ".v2";
@@ -94,11 +96,9 @@ pub(super) fn read(
     mut visit: impl FnMut(u64, Values),
 ) -> io::Result<()> {
     for file in list(dir)?.iter().filter(|file| file.start.saturating_add(SPAN) > since) {
-        match fs::read(&file.path) {
-            Ok(bytes) => segment::decode(&bytes, &select, &mut visit),
-            // The writer has just removed it.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
+        // The writer may just have removed it.
+        if let Some(bytes) = if_found(fs::read(&file.path))? {
+            segment::decode(&bytes, &select, &mut visit);
         }
     }
     Ok(())
@@ -106,10 +106,7 @@ pub(super) fn read(
 
 /// Lists the segments of the known format versions, oldest first.
 fn list(dir: &Path) -> io::Result<Vec<SegmentFile>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_found(fs::read_dir(dir))? else { return Ok(Vec::new()) };
     let parse = |entry: fs::DirEntry| {
         let name = entry.file_name();
         let stem =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use corten_base::blocking;
+use corten_base::{blocking, if_found};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use super::files::Writer;
 use super::reading::{Reading, uplinks};
 use super::segment::{Kind, Subject, Values};
 use crate::config::Config;
-use crate::lookup::{Lookup, PodView};
+use crate::lookup::PodView;
 use crate::ports::RouteTraffic;
 use crate::stats::Stats;
 
@@ -35,12 +35,10 @@ struct Previous {
 }
 
 /// Records the history of the node and its pods until dropped.
-pub(crate) async fn record(config: &Config, lookup: &Lookup, stats: &Stats) {
+pub(crate) async fn record(config: &Config, stats: &Stats) {
     let (dir, max_bytes) = (super::dir(config), config.node.metrics_history_bytes);
     if max_bytes == 0 {
-        if let Err(error) = fs::remove_dir_all(&dir)
-            && error.kind() != io::ErrorKind::NotFound
-        {
+        if let Err(error) = if_found(fs::remove_dir_all(&dir)) {
             tracing::warn!(%error, "cannot remove the metrics history");
         }
         return std::future::pending().await;
@@ -48,13 +46,13 @@ pub(crate) async fn record(config: &Config, lookup: &Lookup, stats: &Stats) {
     let writer = Arc::new(Mutex::new(Writer::new(dir, max_bytes)));
     let (mut previous, mut is_failing) = (HashMap::new(), false);
     // The first reading is only the baseline of the rates.
-    sample(config, lookup, stats, &mut previous).await;
+    sample(config, stats, &mut previous).await;
     loop {
         let now = u64::try_from(config.clock.now().as_millisecond()).unwrap_or(0);
         // At least a second ahead: a rate needs an interval, and a timer may fire early by the wall clock.
         let time = (now / 1000 + 2).next_multiple_of(INTERVAL);
         tokio::time::sleep(Duration::from_millis(time * 1000 - now)).await;
-        let mut samples = sample(config, lookup, stats, &mut previous).await;
+        let mut samples = sample(config, stats, &mut previous).await;
         samples.extend(sample_routes(stats).await);
         samples.extend(sample_claims(stats));
         let writer = Arc::clone(&writer);
@@ -69,12 +67,7 @@ pub(crate) async fn record(config: &Config, lookup: &Lookup, stats: &Stats) {
 }
 
 /// Measures the node and its running pods. `previous` is keyed by pod UID, and by the empty string for the node.
-async fn sample(
-    config: &Config,
-    lookup: &Lookup,
-    stats: &Stats,
-    previous: &mut HashMap<String, Previous>,
-) -> Vec<(Subject, Values)> {
+async fn sample(config: &Config, stats: &Stats, previous: &mut HashMap<String, Previous>) -> Vec<(Subject, Values)> {
     let (before, mut all) = (std::mem::take(previous), Vec::new());
     let mut add = |key: &str, subject: Subject, reading: Reading, at: Instant| {
         let earlier = before.get(key);
@@ -87,10 +80,7 @@ async fn sample(
         let routes = fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
         add("", Subject::default(), Reading::of_node(&usage, &uplinks(&routes, config.node_ip)), Instant::now());
     }
-    for view in lookup.pods() {
-        if !view.containers.iter().any(|container| container.running) {
-            continue;
-        }
+    for view in stats.running_pods() {
         // The pod may just have been removed.
         let Ok(usage) = config.runtime.usage(&view.uid).await else { continue };
         let at = Instant::now();

@@ -10,6 +10,8 @@ use std::hash::{BuildHasher, RandomState};
 
 use serde::{Deserialize, Serialize};
 
+use crate::varint::{put, take};
+
 /// The series of nodes and pods in the order of [`Values`], each with the number of stored units in one unit of the API.
 const SERIES: [(&str, f64); 7] = [
     ("cpu", 1e6),
@@ -131,24 +133,4 @@ fn checksum(payload: &[u8]) -> u32 {
     let mut crc = flate2::Crc::new();
     crc.update(payload);
     crc.sum()
-}
-
-fn put(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value.to_le_bytes()[0] | 0x80);
-        value >>= 7;
-    }
-    out.push(value.to_le_bytes()[0]);
-}
-
-fn take(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *bytes.split_off_first()?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
 }

@@ -417,7 +417,7 @@ fn pod_cidrs(node: &Node) -> Result<Vec<PodRange>, String> {
     Ok([first].into_iter().chain(second).collect())
 }
 
-fn owner(node: &Node) -> OwnerReference {
+pub(crate) fn owner(node: &Node) -> OwnerReference {
     OwnerReference {
         api_version: "v1".to_owned(),
         kind: "Node".to_owned(),

@@ -39,6 +39,7 @@ use corten_base::{Backoff, chain};
 use corten_client::{Informer, Key, Recorder};
 use corten_log_search::Catalog;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use kube::ResourceExt;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -187,11 +188,13 @@ impl PodManager {
         let mut is_offline = std::pin::pin!(tokio::time::sleep(OFFLINE_AFTER).fuse());
         let mut changes = None;
         loop {
+            let is_synced = changes.is_some();
+            let change = changes.as_mut().map(mpsc::UnboundedReceiver::recv);
             tokio::select! {
                 biased;
-                () = &mut synced, if changes.is_none() => changes = Some(pods.take_over().await),
-                () = &mut is_offline, if changes.is_none() => pods.start_offline_workers().await,
-                Some((before, after)) = next(&mut changes) => pods.on_pod_change(before, after),
+                () = &mut synced, if !is_synced => changes = Some(pods.take_over().await),
+                () = &mut is_offline, if !is_synced => pods.start_offline_workers().await,
+                Some(Some((before, after))) = OptionFuture::from(change) => pods.on_pod_change(before, after),
                 Ok(()) = statics.changed() => pods.sync_static_pods(),
                 Ok(()) = shutdown.changed() => {
                     for (uid, grace) in shutdown.borrow_and_update().iter().flatten() {
@@ -479,14 +482,6 @@ async fn list_runtime_pods(shared: &Shared) -> HashMap<String, PodState> {
             Err(error) => tracing::error!(%error, "cannot list pods in the runtime; retrying"),
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-}
-
-/// Returns the next change; never resolves before the watch has started.
-async fn next(changes: &mut Option<mpsc::UnboundedReceiver<Change>>) -> Option<Change> {
-    match changes {
-        Some(changes) => changes.recv().await,
-        None => std::future::pending().await,
     }
 }
 

@@ -79,6 +79,11 @@ impl Observed {
     pub(crate) fn stop_deadline(&self) -> Option<Timestamp> {
         self.stop.into_iter().chain(self.shutdown).chain(self.suspend).map(StopRequest::until).min()
     }
+
+    /// Whether any container is running.
+    pub(crate) fn any_running(&self) -> bool {
+        self.slots.values().any(ContainerSlot::is_running)
+    }
 }
 
 /// State of the pod sandbox.
@@ -330,10 +335,10 @@ pub(crate) fn final_phase(pod: &Pod, observed: &Observed) -> Option<&'static str
         None => {}
     }
     if observed.shutdown.is_some() {
-        return (!observed.slots.values().any(ContainerSlot::is_running)).then_some("Failed");
+        return (!observed.any_running()).then_some("Failed");
     }
     let spec = pod.spec.as_ref()?;
-    if observed.stop.is_some() && !observed.slots.values().any(ContainerSlot::is_running) {
+    if observed.stop.is_some() && !observed.any_running() {
         // Nothing restarts after a stop request.
         let exit = |container: &Container| observed.slots.get(&container.name).and_then(ContainerSlot::exit);
         let succeeded = spec.containers.iter().all(|container| exit(container).is_some_and(|exit| exit.code == 0));

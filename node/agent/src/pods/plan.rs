@@ -73,7 +73,7 @@ pub(crate) fn plan(pod: &Pod, observed: &Observed, now: Timestamp) -> Plan {
         return plan;
     }
     stop(containers(spec), spec, observed, now, &mut plan);
-    let anything_runs = observed.slots.values().any(ContainerSlot::is_running);
+    let anything_runs = observed.any_running();
     // Keep the sandbox until the API server has the terminal phase; otherwise a restarted agent would run the pod
     // again.
     let may_clean_up = observed.stop.is_some() || observed.final_phase.is_some();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::credentials::{Credential, repository};
@@ -63,13 +63,9 @@ impl PullRecords {
         Self { records: Mutex::new(checkpoint.load()), checkpoint: Mutex::new(checkpoint), pulls, missing }
     }
 
-    fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock()
-    }
-
     /// Whether a pod with these credentials may use a cached image without contacting the registry.
     pub(super) fn allows(&self, reference: &str, id: &str, credentials: &[Credential]) -> bool {
-        let records = self.records();
+        let records = self.records.lock();
         let Some(repositories) = records.get(id).or_else(|| records.get(&intent_key(reference))) else { return true };
         match repositories.get(&repository(reference)) {
             Some(Some(keys)) => credentials.iter().flat_map(keys_of).any(|key| keys.contains(&key)),
@@ -83,7 +79,7 @@ impl PullRecords {
     /// Records the intent to pull with credentials. Until the registry accepts them, no pod may use the image.
     pub(super) async fn begin(self: &Arc<Self>, reference: &str) {
         self.pulls.lock().push(reference.to_owned());
-        let changed = self.records().insert(intent_key(reference), BTreeMap::new()).is_none();
+        let changed = self.records.lock().insert(intent_key(reference), BTreeMap::new()).is_none();
         self.save(changed).await;
     }
 
@@ -97,7 +93,7 @@ impl PullRecords {
 
     /// Removes one pull in progress. Returns whether it was the last one for this reference.
     fn remove_intent(&self, reference: &str) -> bool {
-        let (mut records, mut pulls) = (self.records(), self.pulls.lock());
+        let (mut records, mut pulls) = (self.records.lock(), self.pulls.lock());
         if let Some(index) = pulls.iter().position(|pending| pending == reference) {
             pulls.swap_remove(index);
         }
@@ -106,7 +102,7 @@ impl PullRecords {
 
     /// Records the credential that an image was pulled with. Returns whether anything changed.
     fn add(&self, id: &str, reference: &str, credential: Option<&Credential>) -> bool {
-        let mut records = self.records();
+        let mut records = self.records.lock();
         self.missing.lock().remove(id);
         let repositories = records.entry(id.to_owned()).or_default();
         let keys = repositories.entry(repository(reference)).or_insert_with(|| Some(BTreeSet::new()));
@@ -125,10 +121,10 @@ impl PullRecords {
     /// another name.
     pub(crate) async fn recover(self: &Arc<Self>, images: &dyn Images) {
         let begun: Vec<String> =
-            self.records().keys().filter_map(|id| id.strip_prefix(INTENT_PREFIX)).map(str::to_owned).collect();
+            self.records.lock().keys().filter_map(|id| id.strip_prefix(INTENT_PREFIX)).map(str::to_owned).collect();
         for reference in &begun {
             if let Ok(Some(image)) = images.find(reference).await {
-                let mut records = self.records();
+                let mut records = self.records.lock();
                 records.entry(image.id).or_default();
                 records.remove(&intent_key(reference));
             }
@@ -151,7 +147,7 @@ impl PullRecords {
         let listed = images.list().await.unwrap_or_default();
         // Pulls in progress are not expected to be present.
         let is_unlisted = |id: &&String| !id.starts_with(INTENT_PREFIX) && !listed.iter().any(|image| image.id == **id);
-        let ids: Vec<String> = self.records().keys().filter(is_unlisted).cloned().collect();
+        let ids: Vec<String> = self.records.lock().keys().filter(is_unlisted).cloned().collect();
         let mut absent = BTreeSet::new();
         // The list may omit pinned images, so look each one up.
         for id in ids {
@@ -160,7 +156,7 @@ impl PullRecords {
             }
         }
         let has_changed = {
-            let (mut records, mut missing) = (self.records(), self.missing.lock());
+            let (mut records, mut missing) = (self.records.lock(), self.missing.lock());
             let before = records.len();
             records.retain(|id, _| !(absent.contains(id) && missing.contains(id)));
             *missing = absent;
@@ -175,7 +171,7 @@ impl PullRecords {
             let this = Arc::clone(self);
             let write = move || {
                 let checkpoint = this.checkpoint.lock();
-                let records = this.records().clone();
+                let records = this.records.lock().clone();
                 checkpoint.save(&records);
             };
             // A panic has already been reported.

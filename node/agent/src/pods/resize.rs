@@ -16,7 +16,7 @@ use super::admission::{Shortage, shortage};
 use super::model::{ContainerSlot, Observed};
 use crate::allocatable::Allocatable;
 use crate::api_pod::containers;
-use crate::resources::{self, amount};
+use crate::resources::{self, amounts_in};
 
 /// Resizable resources.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
@@ -36,12 +36,7 @@ pub(crate) fn is_same(one: Option<&ResourceRequirements>, other: Option<&Resourc
 }
 
 fn differs(one: Option<&ResourceRequirements>, other: Option<&ResourceRequirements>, name: &str) -> bool {
-    let amounts = |requirements: Option<&ResourceRequirements>| {
-        let (requests, limits) = requirements
-            .map_or((None, None), |requirements| (requirements.requests.as_ref(), requirements.limits.as_ref()));
-        (amount(requests, name), amount(limits, name))
-    };
-    amounts(one) != amounts(other)
+    amounts_in(one, name) != amounts_in(other, name)
 }
 
 /// Whether a container must restart to change from its actual to its allocated resources.

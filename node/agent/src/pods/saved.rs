@@ -12,6 +12,7 @@ use std::path::PathBuf;
 
 use corten_api::Typed;
 use corten_api::api::core::v1::{Pod, PodStatus};
+use corten_base::if_found;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -64,9 +65,7 @@ impl SavedPods {
     }
 
     pub(super) fn remove(&self, uid: &str) {
-        if let Err(error) = fs::remove_file(self.0.join(uid))
-            && error.kind() != io::ErrorKind::NotFound
-        {
+        if let Err(error) = if_found(fs::remove_file(self.0.join(uid))) {
             tracing::warn!(pod = uid, %error, "cannot remove the saved spec of a pod");
         }
     }

@@ -317,7 +317,6 @@ fn conditions(
     };
     let succeeded = end == Some("Succeeded");
     let list = |names: &[&str]| format!("[{}]", names.join(" "));
-    let has_run = |status: &ContainerStatus| has_run(status);
     let is_sidecar = |status: &ContainerStatus| {
         let mut sidecars = pod.spec.iter().flat_map(containers).filter(|(kind, _)| *kind == ContainerKind::Sidecar);
         sidecars.any(|(_, container)| container.name == status.name)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use corten_api::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::model::Observed;
+use super::model::{ContainerSlot, ImageState, Observed};
 use crate::api_pod::{ListedContainer, containers};
 use crate::config::Config;
 use crate::lookup::{ContainerView, PodView};
@@ -15,19 +15,13 @@ pub(crate) fn view(pod: &Arc<Pod>, observed: &Observed, config: &Config) -> PodV
     let uid = pod.uid().unwrap_or_default();
     let logs = config.pod_log_dir(&pod.namespace().unwrap_or_default(), &pod.name_any(), &uid);
     let waiting = |name: &str| {
-        let slot = observed.slots.get(name);
-        let reason = match slot {
+        let reason = match observed.slots.get(name) {
             Some(slot) if slot.is_running() => return None,
-            Some(slot) if slot.waiting_reason.is_some() => {
-                slot.waiting_reason.as_ref().map(|waiting_reason| waiting_reason.reason.clone())
-            }
-            Some(slot) => match &slot.image {
-                super::model::ImageState::Failed { failure, .. } => Some(failure.reason.to_owned()),
-                _ => None,
-            },
-            None => None,
+            Some(ContainerSlot { waiting_reason: Some(waiting), .. }) => waiting.reason.as_str(),
+            Some(ContainerSlot { image: ImageState::Failed { failure, .. }, .. }) => failure.reason,
+            _ => "ContainerCreating",
         };
-        Some(reason.unwrap_or_else(|| "ContainerCreating".to_owned()))
+        Some(reason.to_owned())
     };
     let container = |(kind, container): ListedContainer<'_>| {
         let newest = observed.slots.get(&container.name).and_then(|slot| slot.newest.as_ref());

@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::result::ProbeResult;
 use super::{http as http_probe, tcp};
+use crate::varint;
 
 /// `ServingStatus.SERVING`.
 const SERVING: u64 = 1;
@@ -84,37 +85,20 @@ fn request_message(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
         message.push(0x0a);
-        push_varint(&mut message, service.len() as u64);
+        varint::put(&mut message, service.len() as u64);
         message.extend_from_slice(service.as_bytes());
     }
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
     [&[0], length.as_slice(), &message].concat()
 }
 
-fn push_varint(message: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        message.push(u8::try_from(number & 0x7f).unwrap_or(0) | 0x80);
-        number >>= 7;
-    }
-    message.push(u8::try_from(number).unwrap_or(0));
-}
-
 /// Decodes a framed `HealthCheckResponse { status = 1 }`. An absent field is zero.
 fn serving_status(framed: &[u8]) -> Option<u64> {
-    let message = framed.get(5..)?;
-    match message {
-        [] => Some(0),
-        [0x08, rest @ ..] => {
-            let mut number = 0;
-            for (index, byte) in rest.iter().enumerate().take(9) {
-                number |= u64::from(byte & 0x7f) << (7 * index);
-                if byte & 0x80 == 0 {
-                    return Some(number);
-                }
-            }
-            None
-        }
-        _ => None,
+    let mut message = framed.get(5..)?;
+    match message.split_off_first() {
+        None => Some(0),
+        Some(0x08) => varint::take(&mut message),
+        Some(_) => None,
     }
 }
 

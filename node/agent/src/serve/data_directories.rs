@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use http::StatusCode;
 use rustix::fs::{CWD, Dir, FileType, Mode, OFlags, openat};
 
-use super::endpoints::json_response;
-use super::{HttpResponse, Node, pod_not_found, text};
+use super::{HttpResponse, Node, json_response, pod_not_found, text};
 
 /// The most directory entries that are read for a pod.
 const MAX_ENTRIES: usize = 5000;

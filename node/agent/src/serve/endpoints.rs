@@ -5,18 +5,15 @@ use std::sync::Arc;
 use corten_api::Typed;
 use corten_base::metrics::{self, Exposition, MetricType};
 use futures::future::join_all;
-use http::{HeaderValue, StatusCode, header};
+use http::StatusCode;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
+use super::{json_response, with_type};
 use crate::lookup::{Lookup, PodView};
 use crate::ports::PortError;
 use crate::serve::{HttpResponse, Node, Query, text};
 use crate::stats::{self, PodDiskUsage};
-
-/// Content type of the Prometheus text format.
-const METRICS: HeaderValue = HeaderValue::from_static(metrics::CONTENT_TYPE);
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Handles a request; `None` if the path is unknown.
 pub(crate) async fn handle(node: &Node, path: &[&str], query: &Query) -> Option<HttpResponse> {
@@ -43,18 +40,8 @@ pub(crate) async fn handle(node: &Node, path: &[&str], query: &Query) -> Option<
     Some(response.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.message)))
 }
 
-pub(super) fn json_response(value: &Value) -> HttpResponse {
-    response_with_type(JSON, value.to_string())
-}
-
 fn metrics_response(content: &str) -> HttpResponse {
-    response_with_type(METRICS, content.to_owned())
-}
-
-fn response_with_type(content_type: HeaderValue, content: String) -> HttpResponse {
-    let mut response = text(StatusCode::OK, content);
-    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    response
+    with_type(text(StatusCode::OK, content.to_owned()), metrics::CONTENT_TYPE)
 }
 
 fn pod_list(items: Vec<Value>) -> Value {
@@ -136,7 +123,7 @@ fn agent_metrics(node: &Node) -> String {
             out.count(labels, *value);
         }
     };
-    let running = pods.iter().filter(|view| view.containers.iter().any(|container| container.running)).count();
+    let running = pods.iter().filter(|view| view.is_running()).count();
     count("kubelet_running_pods", "Number of pods with a running container", &[(&[], running)]);
     let (run, exited) = (
         containers().filter(|container| container.running).count(),

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{HttpResponse, Node, text};
+use super::{HttpResponse, Node, json_response, text, with_type};
 use crate::ports::Image;
 
 /// Lists the node's Docker containers as `GET /containers/json?all=1` does. The error is a message.
@@ -30,7 +30,7 @@ pub(super) async fn handle(node: &Node, method: &Method, name: &str, query: Opti
         _ => return failure(StatusCode::NOT_FOUND, "NotFound", "the inventory has images and containers"),
     };
     match items {
-        Ok(items) => respond(StatusCode::OK, &json!({"items": items})),
+        Ok(items) => json_response(&json!({"items": items})),
         Err(why) => failure(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &format!("cannot list {name}: {why}")),
     }
 }
@@ -41,11 +41,6 @@ fn image(Image { id, tags, digests, size, .. }: Image) -> Value {
 }
 
 fn failure(code: StatusCode, reason: &'static str, message: &str) -> HttpResponse {
-    respond(code, &corten_api::status::Status::failure(code.as_u16(), reason, message).to_json())
-}
-
-fn respond(code: StatusCode, document: &Value) -> HttpResponse {
-    let mut response = text(code, document.to_string());
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    let status = corten_api::status::Status::failure(code.as_u16(), reason, message);
+    with_type(text(code, status.to_json().to_string()), "application/json")
 }

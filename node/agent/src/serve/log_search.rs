@@ -5,10 +5,11 @@ use std::sync::Arc;
 use corten_log_query::{CONTENT_TYPE, Query};
 use corten_log_search::Refusal;
 use futures::stream;
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 
+use super::with_type;
 use crate::serve::{HttpResponse, Node, text};
 
 /// Streams the result of a search.
@@ -23,7 +24,5 @@ pub(super) async fn handle(node: &Node, query: &str) -> HttpResponse {
         Err(Refusal::Busy(why)) => return text(StatusCode::TOO_MANY_REQUESTS, why),
     };
     let frames = stream::poll_fn(move |cx| chunks.poll_recv(cx).map(|chunk| chunk.map(Frame::data).map(Ok)));
-    let mut response = Response::new(BodyExt::boxed(StreamBody::new(frames)));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
-    response
+    with_type(Response::new(BodyExt::boxed(StreamBody::new(frames))), CONTENT_TYPE)
 }

@@ -10,9 +10,9 @@ use http::{Request, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::tungstenite::protocol::Message;
 
+use super::Upgraded;
 use crate::serve::budget::{CHUNK, Share};
 use crate::serve::upgrade::{self, Protocol};
 use crate::serve::{Body, HttpResponse, messages, metered, text};
@@ -50,10 +50,7 @@ pub(crate) fn upgrade_if_requested(
     switching
 }
 
-async fn send<S>(connection: S, mut body: Body, as_text: bool, share: Share)
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn send<S: Upgraded>(connection: S, mut body: Body, as_text: bool, share: Share) {
     let (mut sink, mut stream) = metered::accept(connection, share).await;
     // Client messages are ignored; read only to detect the close.
     let reading = async { while messages::next(&mut stream).await.is_some() {} };

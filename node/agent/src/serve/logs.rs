@@ -7,11 +7,12 @@ use bytes::Bytes;
 use corten_base::Timestamp;
 use corten_streams::{LogEntry, LogReader};
 use futures::stream;
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use tokio::sync::mpsc;
 
+use super::with_type;
 use crate::lookup::{ContainerView, PodView};
 use crate::serve::{HttpResponse, Node, Query, text};
 
@@ -60,7 +61,7 @@ impl Options {
 
 /// Streams a container's log.
 pub(crate) async fn handle(node: &Node, pod: &PodView, container: &ContainerView, query: &Query) -> HttpResponse {
-    let options = match Options::parse(query, node.clock.now()) {
+    let options = match Options::parse(query, node.config.clock.now()) {
         Ok(options) => options,
         Err(why) => return text(StatusCode::BAD_REQUEST, why),
     };
@@ -77,9 +78,7 @@ pub(crate) async fn handle(node: &Node, pod: &PodView, container: &ContainerView
         }
     });
     let chunks = stream::unfold(chunks, async |mut chunks| chunks.recv().await.map(|chunk| (chunk, chunks)));
-    let mut response = Response::new(BodyExt::boxed(StreamBody::new(chunks)));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-    response
+    with_type(Response::new(BodyExt::boxed(StreamBody::new(chunks))), "text/plain")
 }
 
 /// Returns the log file to read, or the reason that there is none.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::SinkExt;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message};
 
+use super::Upgraded;
 use super::budget::CHUNK;
 use super::metered::{Sink, Source};
 
@@ -17,10 +17,7 @@ use super::metered::{Sink, Source};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the channel and payload of the client's next message, or `None` once it has disconnected.
-pub(super) async fn next<S>(stream: &mut Source<S>) -> Option<(u8, Bytes)>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+pub(super) async fn next<S: Upgraded>(stream: &mut Source<S>) -> Option<(u8, Bytes)> {
     while let Some(bytes) = stream.next().await {
         if let Some(&channel) = bytes.first() {
             return Some((channel, bytes.slice(1..)));
@@ -47,10 +44,7 @@ pub(super) fn message(channel: u8, payload: &[u8]) -> Message {
 }
 
 /// Closes the WebSocket with code 1000 (normal closure), whatever the command's result.
-pub(super) async fn close<S>(sink: &mut Sink<S>)
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+pub(super) async fn close<S: Upgraded>(sink: &mut Sink<S>) {
     let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
     // Ignore errors: the client may have disconnected already.
     let _ = sink.send(Message::Close(Some(frame))).await;

@@ -1,9 +1,10 @@
 //! `/stats/history[/RESOURCE]`: this node's part of the metrics history.
 
 use corten_api::selector::Labels;
-use http::{HeaderValue, StatusCode, header};
+use http::StatusCode;
 use serde_json::json;
 
+use super::json_response;
 use crate::metrics_history::{self, Grid, Kind, Selection};
 use crate::serve::{HttpResponse, Node, Query, text};
 
@@ -32,15 +33,8 @@ pub(super) async fn handle(node: &Node, subpath: &[&str], query: &Query) -> Http
     };
     let certificates = node.stats.ingress_proxy.get().zip(route).map(|(proxy, route)| proxy.certificates(&route));
     match metrics_history::query(&node.config, selection, grid).await {
-        Ok(series) => {
-            let body = match kind {
-                Kind::Usage => json!(series),
-                _ => json!({"series": series, "certificates": certificates.unwrap_or_default()}),
-            };
-            let mut response = text(StatusCode::OK, body.to_string());
-            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-            response
-        }
+        Ok(series) if kind == Kind::Usage => json_response(&json!(series)),
+        Ok(series) => json_response(&json!({"series": series, "certificates": certificates.unwrap_or_default()})),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot read the metrics history: {error}")),
     }
 }

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corten_base::{Clock, ConnectionLimiter};
+use corten_base::ConnectionLimiter;
 use corten_log_search::{Catalog, Searcher};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
@@ -42,6 +42,7 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -59,6 +60,10 @@ pub(crate) use transfer::Transfers;
 pub(crate) type Body = BoxBody<Bytes, io::Error>;
 type HttpResponse = Response<Body>;
 
+/// A connection after an HTTP upgrade.
+pub trait Upgraded: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Upgraded for S {}
+
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the metrics of another component, in the Prometheus text format.
@@ -68,7 +73,6 @@ pub type ExtraMetrics = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync
 #[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) lookup: Lookup,
-    pub(crate) clock: Clock,
     pub(crate) config: Arc<Config>,
     pub(crate) stats: Arc<Stats>,
     /// `None` if the node has no Docker API.
@@ -96,7 +100,6 @@ impl Node {
         let log_searcher = Arc::new(Searcher::new(clock.clone()));
         Self {
             lookup,
-            clock,
             config,
             stats,
             log_catalog,
@@ -238,16 +241,9 @@ fn find_container(
     container: &str,
 ) -> Result<(Arc<PodView>, ContainerView), Box<HttpResponse>> {
     let Some(view) = node.lookup.pod(namespace, pod) else { return Err(Box::new(pod_not_found(namespace, pod))) };
-    match view.container(container) {
-        Some(found) => {
-            let found = found.clone();
-            Ok((view, found))
-        }
-        None => {
-            let why = format!("container {container} not found in pod {pod}_{namespace}");
-            Err(Box::new(text(StatusCode::NOT_FOUND, why)))
-        }
-    }
+    let missing = || text(StatusCode::NOT_FOUND, format!("container {container} not found in pod {pod}_{namespace}"));
+    let found = view.container(container).ok_or_else(missing)?.clone();
+    Ok((view, found))
 }
 
 fn pod_not_found(namespace: &str, pod: &str) -> HttpResponse {
@@ -259,6 +255,15 @@ pub(crate) fn text(code: StatusCode, message: impl Into<Bytes>) -> HttpResponse 
     let mut response = Response::new(Full::new(message.into()).map_err(|never: Infallible| match never {}).boxed());
     *response.status_mut() = code;
     response
+}
+
+fn with_type(mut response: HttpResponse, content_type: &'static str) -> HttpResponse {
+    response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(content_type));
+    response
+}
+
+fn json_response(document: &serde_json::Value) -> HttpResponse {
+    with_type(text(StatusCode::OK, document.to_string()), "application/json")
 }
 
 /// Accepts an upgrade to a protocol.

@@ -6,12 +6,13 @@
 
 use bytes::Bytes;
 use futures::SinkExt;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_tungstenite::tungstenite::protocol::Message;
 
+use super::Upgraded;
 use crate::serve::Query;
 use crate::serve::budget::{CHUNK, Share};
 use crate::serve::messages::{self, message};
@@ -40,9 +41,8 @@ pub(crate) fn ports(query: &Query) -> Result<Vec<u16>, String> {
 }
 
 /// Serves one client until it disconnects or all port connections have closed.
-pub(crate) async fn serve<S, C, F>(connection: S, ports: &[u16], share: Share, connect: C)
+pub(crate) async fn serve<S: Upgraded, C, F>(connection: S, ports: &[u16], share: Share, connect: C)
 where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     C: Fn(u16) -> F,
     F: Future<Output = Result<TcpStream, String>> + Send + 'static,
 {
@@ -114,10 +114,7 @@ impl PortChannels {
 }
 
 /// Dispatches client messages to their ports until the client disconnects.
-async fn read<S>(mut stream: Source<S>, mut inputs: Vec<Option<mpsc::Sender<Bytes>>>)
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn read<S: Upgraded>(mut stream: Source<S>, mut inputs: Vec<Option<mpsc::Sender<Bytes>>>) {
     while let Some((channel, payload)) = messages::next(&mut stream).await {
         // Error channels are output-only.
         let Some(slot) = inputs.get_mut(usize::from(channel / 2)).filter(|_| channel % 2 == 0) else { continue };
@@ -130,10 +127,7 @@ where
 }
 
 /// Sends output from the ports, and closes the WebSocket after the last one finishes.
-async fn write<S>(mut sink: Sink<S>, mut queue: mpsc::Receiver<Message>)
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn write<S: Upgraded>(mut sink: Sink<S>, mut queue: mpsc::Receiver<Message>) {
     while let Some(message) = queue.recv().await {
         if sink.send(message).await.is_err() {
             return;

@@ -13,10 +13,11 @@ use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
+use super::Upgraded;
 use crate::lookup::PodView;
 use crate::ports::Runtime;
 use crate::serve::budget::{self, CHUNK, STREAM_BYTES, Share};
@@ -82,10 +83,7 @@ struct Target {
 }
 
 impl Target {
-    async fn serve<S>(&self, connection: S, share: Share)
-    where
-        S: AsyncRead + AsyncWrite + Send + 'static,
-    {
+    async fn serve<S: Upgraded>(&self, connection: S, share: Share) {
         let (mut streams, _connection) = spdy::accept(connection, share);
         let mut pairs: HashMap<String, StreamPair> = HashMap::new();
         loop {

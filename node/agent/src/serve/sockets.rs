@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use http::StatusCode;
 use serde_json::json;
 
-use super::endpoints::json_response;
-use super::{HttpResponse, Node, pod_not_found, text};
+use super::{HttpResponse, Node, json_response, pod_not_found, text};
 use crate::api_pod::is_terminal;
 use crate::lookup::PodView;
 use crate::ports::Sockets;

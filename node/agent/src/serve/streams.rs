@@ -46,6 +46,19 @@ pub(crate) struct StreamOptions {
     pub(crate) tty: bool,
 }
 
+impl StreamOptions {
+    /// The channels of a session, in the order in which a client opens them.
+    pub(crate) fn channels(self) -> impl Iterator<Item = Channel> {
+        let optional = [
+            (Channel::Stdin, self.stdin),
+            (Channel::Stdout, self.stdout),
+            (Channel::Stderr, self.stderr),
+            (Channel::Resize, self.tty),
+        ];
+        [Channel::Error].into_iter().chain(optional.into_iter().filter_map(|(channel, is_on)| is_on.then_some(channel)))
+    }
+}
+
 /// The client's side of the streams.
 pub(crate) struct Remote {
     /// Input from the client; ends when the client closes the stream.

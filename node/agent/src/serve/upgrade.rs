@@ -1,11 +1,11 @@
 //! HTTP upgrades: subprotocol negotiation and the 101 response.
 
-use http::header::{CONNECTION, UPGRADE};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Empty};
+use http::header::UPGRADE;
+use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use hyper::upgrade::OnUpgrade;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
+use super::switch_to;
 use crate::serve::HttpResponse;
 
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
@@ -54,13 +54,10 @@ pub(crate) fn negotiate(
 /// Returns the 101 response for the negotiated protocol, and a future that yields the upgraded connection once it is
 /// sent.
 pub(crate) fn accept<B>(request: &mut Request<B>, protocol: Protocol) -> (HttpResponse, OnUpgrade) {
-    let mut response = Response::new(Empty::new().map_err(|never| match never {}).boxed());
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let mut response = switch_to(if matches!(protocol, Protocol::Spdy(_)) { "SPDY/3.1" } else { "websocket" });
     let headers = response.headers_mut();
-    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     match protocol {
         Protocol::WebSocket(subprotocol) => {
-            headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
             if !subprotocol.is_empty() {
                 headers.insert(WEBSOCKET_PROTOCOL, HeaderValue::from_static(subprotocol));
             }
@@ -70,7 +67,6 @@ pub(crate) fn accept<B>(request: &mut Request<B>, protocol: Protocol) -> (HttpRe
             }
         }
         Protocol::Spdy(subprotocol) => {
-            headers.insert(UPGRADE, HeaderValue::from_static("SPDY/3.1"));
             headers.insert(STREAM_PROTOCOL, HeaderValue::from_static(subprotocol));
         }
     }

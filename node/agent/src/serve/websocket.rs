@@ -11,12 +11,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::SinkExt;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message};
 
+use super::Upgraded;
 use crate::serve::budget::{CHUNK, Share};
 use crate::serve::messages::{self, message};
 use crate::serve::metered::{self, Sink, Source};
@@ -35,15 +36,12 @@ pub(crate) const SUBPROTOCOLS: [&str; 6] = [
 const CLOSE: u8 = 255;
 
 /// Serves one client's streams. The task ends when the returned `output` is dropped or the client disconnects.
-pub(crate) async fn remote<S>(
+pub(crate) async fn remote<S: Upgraded>(
     connection: S,
     subprotocol: &'static str,
     options: StreamOptions,
     share: Share,
-) -> (Remote, JoinHandle<()>)
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+) -> (Remote, JoinHandle<()>) {
     let (sink, stream) = metered::accept(connection, share).await;
     let (stdin, stdin_end) = mpsc::channel(2);
     let (resize, resize_end) = mpsc::channel(1);
@@ -82,10 +80,7 @@ fn text_message(channel: u8, payload: &[u8]) -> Message {
 }
 
 /// Dispatches client messages to their channels until the client disconnects.
-async fn read<S>(mut stream: Source<S>, mut inputs: Inputs)
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn read<S: Upgraded>(mut stream: Source<S>, mut inputs: Inputs) {
     while let Some(message) = messages::next(&mut stream).await {
         let message = if inputs.is_text { from_text(message) } else { Some(message) };
         let Some((channel, payload)) = message else { continue };
@@ -109,13 +104,11 @@ where
 }
 
 /// Sends session output, then closes the WebSocket with code 1000.
-async fn write<S>(
+async fn write<S: Upgraded>(
     mut sink: Sink<S>,
     mut queue: mpsc::Receiver<(Channel, Bytes)>,
     (options, subprotocol): (StreamOptions, &str),
-) where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+) {
     let message: fn(u8, &[u8]) -> Message = if is_text(subprotocol) { text_message } else { message };
     // Clients wait for a first message before they consider the connection established.
     let first = if options.stdout { Channel::Stdout } else { Channel::Error };
@@ -141,10 +134,7 @@ fn failure_message(status: &[u8]) -> Option<Bytes> {
 }
 
 /// Unwraps a byte stream that is carried in binary messages (SPDY through a WebSocket tunnel).
-pub(crate) async fn tunnel<S>(connection: S, share: Share) -> DuplexStream
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+pub(crate) async fn tunnel<S: Upgraded>(connection: S, share: Share) -> DuplexStream {
     let (mut sink, mut stream) = metered::accept(connection, share).await;
     let (near, far) = tokio::io::duplex(64 * 1024);
     let (mut far_reader, mut far_writer) = tokio::io::split(far);

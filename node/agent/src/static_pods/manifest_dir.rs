@@ -1,8 +1,10 @@
 //! Reads the static pod manifest directory.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+
+use corten_base::if_found;
 
 /// Maximum manifest size, as upstream.
 const MAX_BYTES: u64 = 10 << 20;
@@ -12,10 +14,7 @@ pub(super) type ManifestFile = (PathBuf, Result<Vec<u8>, String>);
 
 /// Reads all non-hidden files in a directory, sorted by name. A missing directory counts as empty.
 pub(super) fn read_files(dir: &Path) -> io::Result<Vec<ManifestFile>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_found(fs::read_dir(dir))? else { return Ok(Vec::new()) };
     let mut paths = entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| !path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".")));
     paths.sort();

@@ -68,10 +68,7 @@ impl Mirrors {
         loop {
             views.mark_unchanged();
             statics.mark_unchanged();
-            let running = |uid: &str| {
-                let views = self.lookup.pods();
-                views.iter().any(|view| view.uid == uid && view.containers.iter().any(|container| container.running))
-            };
+            let running = |uid: &str| self.lookup.pods().iter().any(|view| view.uid == uid && view.is_running());
             let mut failed = false;
             let static_pods = self.static_pods.list();
             for action in plan(&static_pods, &self.pods.find(|pod| mirrored_uid(pod).is_some()), running) {
@@ -146,14 +143,7 @@ fn plan(static_pods: &[Arc<Pod>], mirrors: &[Arc<Pod>], is_running: impl Fn(&str
 fn build_mirror(pod: &Pod, node: &Node) -> Pod {
     let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
     annotations.insert(MIRROR_ANNOTATION.to_owned(), pod.uid().unwrap_or_default());
-    let owner = OwnerReference {
-        api_version: "v1".to_owned(),
-        kind: "Node".to_owned(),
-        name: node.name_any(),
-        uid: node.uid().unwrap_or_default(),
-        controller: Some(true),
-        block_owner_deletion: None,
-    };
+    let owner = OwnerReference { controller: Some(true), ..crate::node::owner(node) };
     let metadata = ObjectMeta {
         uid: None,
         annotations: Some(annotations),

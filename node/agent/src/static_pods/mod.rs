@@ -10,7 +10,6 @@ mod manifest_dir;
 mod mirrors;
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -173,10 +172,7 @@ fn apply_defaults(mut pod: Pod, uid: String, node: &str, now: Timestamp) -> Pod 
 /// new defaults in a later version must not restart running pods.
 fn manifest_uid(text: &[u8], file: &Path, node: &str) -> String {
     let digest = Sha256::new().chain_update(format!("{node}\n{}\n", file.display())).chain_update(text).finalize();
-    digest.iter().take(16).fold(String::new(), |mut hex, byte| {
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
+    digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

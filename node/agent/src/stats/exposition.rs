@@ -12,6 +12,7 @@ use corten_base::metrics::{Exposition, Labels};
 
 use super::disk::DiskUsage;
 use super::{ContainerStats, MachineStats, PodDiskUsage, PodStats};
+use crate::api_pod::regular_containers;
 use crate::ports::{DiskIo, FileSystem, Interface, Resources, Usage};
 use crate::resources;
 
@@ -208,11 +209,8 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodDiskUsage)]
     }];
     for (stats, space) in pods {
         let group = format!("/{}", stats.usage.cgroup.display());
-        let spec = stats.view.pod.spec.as_ref();
-        let containers = spec.map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-        let specs: Vec<_> = containers.into_iter().flatten().collect();
         for container in &stats.containers {
-            let spec = specs.iter().find(|spec| spec.name == container.name);
+            let spec = regular_containers(&stats.view.pod).find(|spec| spec.name == container.name);
             let image = spec.and_then(|spec| spec.image.as_deref()).unwrap_or_default();
             let written = space.containers.iter().find(|(name, ..)| *name == container.name);
             rows.push(Row {
@@ -228,7 +226,7 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodDiskUsage)]
                 network: &[],
                 disk_io: stats.usage.container_disk_io.get(&container.id).map_or(&[], Vec::as_slice),
                 disk_bytes: written.map(|(_, layer, _)| layer.bytes),
-                limits: spec.map(|spec| resources::container(spec)),
+                limits: spec.map(resources::container),
             });
         }
         rows.push(Row {

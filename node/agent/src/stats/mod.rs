@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corten_api::api::core::v1::Volume;
-use corten_base::{Clock, Timestamp};
+use corten_base::Timestamp;
 use corten_client::Key;
 use futures::future::join_all;
 use kube::ResourceExt;
@@ -48,7 +48,6 @@ const MACHINE: &str = "/";
 pub(crate) struct Stats {
     config: Arc<Config>,
     lookup: Lookup,
-    clock: Clock,
     rates: Mutex<Rates>,
     disk_usage: DiskUsageCache,
     claim_usage: BackgroundUsage,
@@ -135,11 +134,9 @@ fn memory_volumes(view: &PodView) -> BTreeSet<String> {
 
 impl Stats {
     pub(crate) fn new(config: Arc<Config>, lookup: Lookup) -> Self {
-        let clock = config.clock.clone();
         Self {
             config,
             lookup,
-            clock,
             rates: Mutex::default(),
             disk_usage: DiskUsageCache::default(),
             claim_usage: BackgroundUsage::default(),
@@ -161,8 +158,8 @@ impl Stats {
     /// Returns machine usage without waiting. The CPU rate is set only if there is a recent sample.
     pub(crate) async fn machine_now(&self) -> Result<MachineStats, PortError> {
         let usage = self.config.runtime.machine().await?;
-        let at = self.clock.now();
-        let rate = self.rates().record(MACHINE, None, at, usage.total.cpu_nanos);
+        let at = self.config.clock.now();
+        let rate = self.rates.lock().record(MACHINE, None, at, usage.total.cpu_nanos);
         Ok(MachineStats { at, usage, rate })
     }
 
@@ -187,8 +184,7 @@ impl Stats {
 
     /// Returns the pods that have a running container.
     pub(crate) fn running_pods(&self) -> Vec<Arc<PodView>> {
-        let runs = |view: &Arc<PodView>| view.containers.iter().any(|container| container.running);
-        self.lookup.pods().into_iter().filter(runs).collect()
+        self.lookup.pods().into_iter().filter(|view| view.is_running()).collect()
     }
 
     /// Returns the usage of these pods, without those for which the runtime cannot report it.
@@ -198,7 +194,7 @@ impl Stats {
         for view in &views {
             all.extend(self.pod(view).await);
         }
-        self.rates().prune(self.clock.now());
+        self.rates.lock().prune(self.config.clock.now());
         all
     }
 
@@ -211,8 +207,8 @@ impl Stats {
                 return None;
             }
         };
-        let at = self.clock.now();
-        let mut rates = self.rates();
+        let at = self.config.clock.now();
+        let mut rates = self.rates.lock();
         let running = view.containers.iter().filter(|container| container.running);
         let containers = running.filter_map(|container| {
             let (id, started_at) = (container.id.clone()?, container.started_at?);
@@ -227,7 +223,7 @@ impl Stats {
     /// Returns a pod's disk usage, using cached values up to `max_age` old.
     pub(crate) async fn pod_disk_usage(&self, view: &PodView, max_age: Duration) -> PodDiskUsage {
         let in_memory = memory_volumes(view);
-        let (now, mut space) = (self.clock.now(), PodDiskUsage { in_memory, ..PodDiskUsage::default() });
+        let (now, mut space) = (self.config.clock.now(), PodDiskUsage { in_memory, ..PodDiskUsage::default() });
         for container in &view.containers {
             let layer = match &container.id {
                 Some(id) => self.disk_usage.get(self.config.runtime.writable_layer(id), now, max_age).await,
@@ -244,7 +240,7 @@ impl Stats {
 
     /// Returns a pod's ephemeral storage in bytes; `None` if it has many files and they were not measured recently.
     pub(crate) async fn cheap_pod_disk_usage(&self, view: &PodView) -> Option<u64> {
-        let (now, in_memory) = (self.clock.now(), memory_volumes(view));
+        let (now, in_memory) = (self.config.clock.now(), memory_volumes(view));
         let ids = view.containers.iter().filter_map(|container| container.id.as_deref());
         let volumes = self.local_volume_dirs(view).into_iter().filter(|(name, _)| !in_memory.contains(name));
         let dirs = (ids.map(|id| self.config.runtime.writable_layer(id)))
@@ -280,7 +276,7 @@ impl Stats {
 
     /// Returns the latest usage of a local-path volume, and measures it again if that is older than `max_age`.
     pub(crate) async fn local_volume_usage(&self, dir: PathBuf, max_age: Duration) -> Option<DiskUsage> {
-        self.claim_usage.get(dir, self.clock.now(), max_age).await
+        self.claim_usage.get(dir, self.config.clock.now(), max_age).await
     }
 
     /// Returns file system stats of all claims used by pods on this node, by namespace and name.
@@ -305,9 +301,5 @@ impl Stats {
             volumes.map(|volume| (volume.file_name().to_string_lossy().into_owned(), volume.path())).collect();
         all.sort();
         all
-    }
-
-    fn rates(&self) -> parking_lot::MutexGuard<'_, Rates> {
-        self.rates.lock()
     }
 }

@@ -12,6 +12,7 @@ use kube::ResourceExt;
 use super::csi::CsiVolume;
 use super::render::VolumePlan;
 use super::{VolumeError, Volumes, exclusive, nfs};
+use crate::api_pod::regular_containers;
 use crate::plugins;
 use crate::sources::PodSources;
 
@@ -39,9 +40,7 @@ impl Volumes {
         let set_up = |message: String| VolumeError::SetUp { volume: found.name_any(), message };
         let (node, labels) = self.sources.node().await;
         check_node_affinity(&found, &node, &labels).map_err(set_up)?;
-        let used_as_block =
-            pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
-        let used_as_block = used_as_block
+        let used_as_block = regular_containers(pod)
             .flat_map(|container| container.volume_devices.iter().flatten())
             .any(|device| device.name == volume.name);
         let read_only = volume.persistent_volume_claim.as_ref().and_then(|source| source.read_only) == Some(true);

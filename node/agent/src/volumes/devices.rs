@@ -16,7 +16,7 @@ impl PodVolumes {
         for device in container.volume_devices.iter().flatten() {
             let (source, read_only) = match self.plans.get(&device.name) {
                 Some(VolumePlan::Block { path, read_only }) => (path, *read_only),
-                Some(VolumePlan::Csi { spec: volume, path }) if volume.is_block() => {
+                Some(VolumePlan::Csi { spec: volume, path }) if volume.record.block => {
                     csi::check_published(path, true).map_err(config_error)?;
                     (path, volume.read_only)
                 }

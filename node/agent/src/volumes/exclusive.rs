@@ -3,11 +3,12 @@
 //! The holder has a marker in its directory, which survives a restart of the agent. It goes with that directory, once
 //! none of the pod's containers runs.
 
+use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use corten_api::api::core::v1::PersistentVolume;
+use corten_base::if_found;
 use parking_lot::Mutex;
 
 use super::VolumeError;
@@ -30,10 +31,7 @@ pub(super) fn acquire(pods_dir: &Path, uid: &str, volume: &str) -> Result<(), Vo
     if own.exists() {
         return Ok(());
     }
-    let pods = match fs::read_dir(pods_dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        pods => Some(pods.map_err(VolumeError::io("read", pods_dir))?),
-    };
+    let pods = if_found(fs::read_dir(pods_dir)).map_err(VolumeError::io("read", pods_dir))?;
     if pods.into_iter().flatten().flatten().any(|pod| marker(pod.path()).exists()) {
         return Err(VolumeError::SetUp { volume: volume.to_owned(), message: IN_USE.to_owned() });
     }

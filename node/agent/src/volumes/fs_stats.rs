@@ -52,7 +52,7 @@ impl PodVolumes {
 fn stats_path(plan: &VolumePlan) -> Option<PathBuf> {
     match plan {
         VolumePlan::Local { path, .. } | VolumePlan::Nfs { dir: path, .. } => Some(path.clone()),
-        VolumePlan::Csi { spec, path } if !spec.is_block() => Some(path.clone()),
+        VolumePlan::Csi { spec, path } if !spec.record.block => Some(path.clone()),
         _ => None,
     }
 }

@@ -1,6 +1,5 @@
 //! Records the generation of each built-in volume beside its data, and publishes which ones the node has.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -95,8 +94,5 @@ fn inventory(records: &Records) -> Inventory {
     let mut all = Vec::from_iter(volumes.filter_map(|it| Some((generation::of(&it), generation::claim(&it)?))));
     all.sort_unstable();
     let newest = all.split_off(all.len().saturating_sub(MAX_CLAIMS));
-    newest.into_iter().fold(BTreeMap::new(), |mut inventory, (generation, claim)| {
-        inventory.insert(claim, generation);
-        inventory
-    })
+    newest.into_iter().map(|(generation, claim)| (claim, generation)).collect()
 }

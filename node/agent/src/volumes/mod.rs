@@ -43,7 +43,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -54,7 +53,7 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Pod, Service, Volume};
 use corten_api::pod_options::PodOptions;
 use corten_api::well_known::LOCAL_VOLUME_PLUGIN;
-use corten_base::{Clock, Random, Timestamp, try_blocking};
+use corten_base::{Clock, Random, Timestamp, if_found, try_blocking};
 use corten_client::{Recorder, reference};
 use futures::FutureExt;
 use futures::future::join_all;
@@ -92,7 +91,8 @@ pub(crate) struct Volumes {
     pods_dir: PathBuf,
     /// Contains one directory per local-path volume provisioned on this node.
     local_dir: PathBuf,
-    images: Option<corten_volume::Images>,
+    /// The images of the class `local-volume`.
+    pub(crate) images: Option<corten_volume::Images>,
     pub(crate) generations: Arc<Generations>,
     node: Arc<NodeInfo>,
     sources: Arc<Sources>,
@@ -103,9 +103,12 @@ pub(crate) struct Volumes {
     started: Timestamp,
     clock: Clock,
     random: Random,
-    secrets_in_memory: bool,
-    has_plugins: bool,
-    docker_socket: Option<Arc<dyn DockerSocket>>,
+    /// Whether Secret and projected volumes are on tmpfs.
+    pub(crate) secrets_in_memory: bool,
+    /// Whether other programs may look for volumes in the pods' directories.
+    pub(crate) has_plugins: bool,
+    /// The Docker API that pods can mount.
+    pub(crate) docker_socket: Option<Arc<dyn DockerSocket>>,
 }
 
 /// Volumes of one pod. They are kept up to date until this is closed or dropped.
@@ -159,26 +162,6 @@ impl Volumes {
             has_plugins: false,
             docker_socket: None,
         }
-    }
-
-    /// Sets whether Secret and projected volumes are on tmpfs.
-    pub(crate) fn with_secrets_in_memory(self, secrets_in_memory: bool) -> Self {
-        Self { secrets_in_memory, ..self }
-    }
-
-    /// Sets whether other programs may look for volumes in the pods' directories.
-    pub(crate) fn with_plugins(self, has_plugins: bool) -> Self {
-        Self { has_plugins, ..self }
-    }
-
-    /// Sets the images of the class `local-volume`.
-    pub(crate) fn with_images(self, images: Option<corten_volume::Images>) -> Self {
-        Self { images, ..self }
-    }
-
-    /// Sets the Docker API that pods can mount.
-    pub(crate) fn with_docker_socket(self, docker_socket: Option<Arc<dyn DockerSocket>>) -> Self {
-        Self { docker_socket, ..self }
     }
 
     /// Returns the CSI volume manager.
@@ -289,7 +272,12 @@ impl Volumes {
         let (volume, path, step, work) = match plan {
             VolumePlan::Csi { spec, path } => {
                 let (csi, pod, volume, step) = (self.csi.clone(), pod.clone(), spec.clone(), Step::new("the driver"));
-                (spec.name(), path, step.clone(), async move { csi.set_up(&pod, &volume, &step).await }.boxed())
+                (
+                    spec.record.name.clone(),
+                    path,
+                    step.clone(),
+                    async move { csi.set_up(&pod, &volume, &step).await }.boxed(),
+                )
             }
             VolumePlan::Nfs { source, dir, .. } => {
                 let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -357,10 +345,9 @@ impl Volumes {
     /// Returns the UIDs of all pods that have a directory, including deleted pods.
     pub(crate) async fn pod_uids_on_disk(&self) -> Result<Vec<String>, VolumeError> {
         let dir = self.pods_dir.clone();
-        try_blocking(move || match fs::read_dir(&dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            Err(error) => Err(VolumeError::io("read", dir)(error)),
-            Ok(entries) => Ok(entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()),
+        try_blocking(move || {
+            let entries = if_found(fs::read_dir(&dir)).map_err(VolumeError::io("read", dir))?.into_iter().flatten();
+            Ok(entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect())
         })
         .await
     }
@@ -493,23 +480,21 @@ impl SetupJob {
         create_private_dir(&self.dir)?;
         let warnings = PodFiles::write(&self.dir, &self.pod, &self.ips, &self.node).map_err(VolumeError::Pod)?;
         for (name, plan) in &self.plans {
+            let set_up = |message| VolumeError::SetUp { volume: name.clone(), message };
             match plan {
                 VolumePlan::EmptyDir { dir, memory: None } => create_volume_dir(dir, false, self.group)?,
                 VolumePlan::EmptyDir { dir, memory: Some(memory) } => mount_memory_volume(dir, memory, self.group)?,
-                VolumePlan::HostPath { path, kind, .. } => host_path::check(path, kind)
-                    .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?,
+                VolumePlan::HostPath { path, kind, .. } => host_path::check(path, kind).map_err(set_up)?,
                 VolumePlan::Local { name: volume, path, read_only, .. } => {
                     let group = self.group.filter(|_| !read_only);
-                    local::prepare(path, group, on_root_mismatch(&self.pod))
-                        .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?;
+                    local::prepare(path, group, on_root_mismatch(&self.pod)).map_err(set_up)?;
                     if self.has_plugins {
                         local::expose(path, &self.dir.join("volumes").join(LOCAL_VOLUME_PLUGIN).join(volume));
                     }
                 }
                 VolumePlan::Projected { dir, in_memory: false } => create_volume_dir(dir, true, self.group)?,
                 VolumePlan::Projected { dir, in_memory: true } => mount_secret_volume(dir, self.group)?,
-                VolumePlan::Block { path, .. } => host_path::check(path, "BlockDevice")
-                    .map_err(|message| VolumeError::SetUp { volume: name.clone(), message })?,
+                VolumePlan::Block { path, .. } => host_path::check(path, "BlockDevice").map_err(set_up)?,
                 VolumePlan::Csi { .. } | VolumePlan::Nfs { .. } | VolumePlan::Image => {}
             }
         }

@@ -111,7 +111,7 @@ impl PodVolumes {
             }
             VolumePlan::Block { .. } => return Err(block_volume_mounted(volume_mount, container)),
             VolumePlan::Csi { spec: volume, path } => {
-                if volume.is_block() {
+                if volume.record.block {
                     return Err(block_volume_mounted(volume_mount, container));
                 }
                 csi::check_published(path, false).map_err(config_error)?;

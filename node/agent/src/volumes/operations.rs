@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -45,10 +45,6 @@ struct Operation {
 pub(super) struct PendingOperations(Mutex<HashMap<Key, Operation>>);
 
 impl PendingOperations {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Operation>> {
-        self.0.lock()
-    }
-
     /// Waits for the operation with this key, starting it unless it is already running. On timeout this returns an
     /// error but the operation continues: a later call gets its result, and `on_late_result` is called when it
     /// finishes.
@@ -60,7 +56,7 @@ impl PendingOperations {
         on_late_result: impl FnOnce() + Send + 'static,
     ) -> Result<(), String> {
         let (mut done, step) = {
-            let mut operations = self.lock();
+            let mut operations = self.0.lock();
             let operation = operations.entry(key.clone()).or_insert_with(|| start(step, work, on_late_result));
             (operation.done.clone(), operation.step.clone())
         };
@@ -70,14 +66,14 @@ impl PendingOperations {
             Ok(Err(_)) => Err("the operation was aborted".to_owned()),
             Err(_) => return Err(format!("still waiting for {} after {WAIT_TIMEOUT:?}", step.get())),
         };
-        self.lock().remove(&key);
+        self.0.lock().remove(&key);
         result
     }
 
     /// Aborts all operations of a pod. Requests already sent to drivers or servers continue there.
     pub(super) async fn stop(&self, uid: &str) {
         let operations: Vec<Operation> =
-            self.lock().extract_if(|(pod_uid, _), _| pod_uid == uid).map(|(_, operation)| operation).collect();
+            self.0.lock().extract_if(|(pod_uid, _), _| pod_uid == uid).map(|(_, operation)| operation).collect();
         for operation in operations {
             operation.task.abort();
             let _ = operation.task.await;

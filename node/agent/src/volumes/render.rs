@@ -14,6 +14,7 @@ use super::csi::CsiVolume;
 use super::error::VolumeError;
 use super::payload::{self, DEFAULT_MODE, Owner, Payload, Selection};
 use super::{nfs, tokens::Tokens};
+use crate::api_pod::regular_containers;
 use crate::node_info::NodeInfo;
 use crate::resources::{self, HUGE_PAGES};
 use crate::sources::Objects;
@@ -150,9 +151,7 @@ impl VolumePlan {
 /// size.
 fn page_size(medium: &str, pod: &Pod) -> Result<String, String> {
     let medium_size = medium.strip_prefix("HugePages-");
-    let containers =
-        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-    let requests = containers.filter_map(|container| container.resources.as_ref()?.requests.as_ref());
+    let requests = regular_containers(pod).filter_map(|container| container.resources.as_ref()?.requests.as_ref());
     let sizes = requests.flat_map(BTreeMap::keys).filter_map(|name| name.strip_prefix(HUGE_PAGES));
     let sizes: BTreeSet<&str> =
         sizes.filter(|size| medium_size.is_none_or(|medium_size| medium_size == *size)).collect();

@@ -4,15 +4,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use corten_base::if_found;
 use corten_base::mountinfo::{self, Mount};
 use rustix::mount::{UnmountFlags, unmount};
 
 /// Returns the mount points at or below a directory, newest first.
 pub(crate) fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let dir = match mountinfo_path(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        dir => dir?,
-    };
+    let Some(dir) = if_found(mountinfo_path(dir))? else { return Ok(Vec::new()) };
     Ok(targets_below(mountinfo::read()?, &dir))
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Pod, Volume};
 use corten_base::{Backoff, Clock, Random, chain, try_blocking};
+use futures::future::OptionFuture;
 use kube::Client;
 use tokio::sync::watch;
 
@@ -32,12 +33,7 @@ pub(super) struct Updater {
 impl Updater {
     /// Renders the current files of all volumes. Fails on the first volume that cannot be rendered.
     pub(super) async fn render(&mut self) -> Result<Vec<(PathBuf, Payload)>, VolumeError> {
-        let mut files = Vec::new();
-        let rendered = self.render_each().await?;
-        for (dir, payload) in rendered {
-            files.push((dir, payload?));
-        }
-        Ok(files)
+        self.render_each().await?.into_iter().map(|(dir, payload)| Ok((dir, payload?))).collect()
     }
 
     async fn render_each(&mut self) -> Result<Vec<(PathBuf, Result<Payload, VolumeError>)>, VolumeError> {
@@ -74,7 +70,7 @@ impl Updater {
                         return;
                     }
                 }
-                () = sleep(wait) => {}
+                Some(()) = OptionFuture::from(wait.map(tokio::time::sleep)) => {}
             }
             failed = Box::pin(self.update()).await;
             if !failed {
@@ -116,12 +112,5 @@ impl Updater {
             failed = true;
         }
         failed
-    }
-}
-
-async fn sleep(wait: Option<Duration>) {
-    match wait {
-        Some(wait) => tokio::time::sleep(wait).await,
-        None => std::future::pending().await,
     }
 }

@@ -14,7 +14,7 @@ use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use corten_base::Program;
+use corten_base::{Program, if_found};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -87,10 +87,7 @@ pub(crate) fn uninstall(dirs: &CniDirs, socket: &Path) -> io::Result<()> {
         return Ok(());
     }
     for path in [dirs.conf_dir.join(CONFLIST), dirs.bin_dir.join(PLUGIN.name)] {
-        match fs::remove_file(path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_found(fs::remove_file(path))?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use corten_api::ip_family::{IpFamily, in_range};
 
 use super::Worker;
 use crate::pods::admission::host_ports;
-use crate::pods::model::{Sandbox, final_phase};
+use crate::pods::model::Sandbox;
 use crate::ports::{PodRange, PortError};
 
 /// Time for rewriting `/etc/hosts`, which waits behind other work on the pod's volumes.
@@ -22,8 +22,7 @@ impl Worker {
         self.checked_ranges.clone_from(&self.pod_ranges.borrow());
         let Some(spec) = &self.pod.spec else { return };
         let ips = &self.observed.ips;
-        let is_ending = self.observed.stop_deadline().is_some() || final_phase(&self.pod, &self.observed).is_some();
-        if is_ending || spec.host_network == Some(true) || ips.is_empty() || self.checked_ranges.is_empty() {
+        if self.is_ending() || spec.host_network == Some(true) || ips.is_empty() || self.checked_ranges.is_empty() {
             return;
         }
         // The old address is routed to another node, or to none, although the pod's probes still succeed.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::admission::Rejection;
 use super::super::images::next_delay;
-use super::super::model::{ContainerSlot, Sandbox, final_phase};
+use super::super::model::{Sandbox, final_phase};
 use super::Worker;
 use crate::allocation_error::AllocationError;
 use crate::api_pod::is_terminal;
@@ -43,7 +43,7 @@ impl Worker {
     /// Allocates devices and CPUs. Returns whether the pod can proceed; otherwise it is retried or rejected.
     pub(super) async fn allocate(&mut self) -> bool {
         let has_run = self.observed.slots.values().any(|slot| slot.newest.is_some());
-        let is_running = self.observed.slots.values().any(ContainerSlot::is_running);
+        let is_running = self.observed.any_running();
         let Err(error) = self.try_allocate(is_running).await else { return true };
         match outcome(error, has_run, is_running) {
             Outcome::Wait => self.observed.sandbox = Sandbox::Failed { until: self.now() + RETRY_INTERVAL },
@@ -79,9 +79,7 @@ impl Worker {
 
     /// Releases a terminated pod's devices and CPUs. Other pods may need them as soon as its termination is visible.
     pub(super) fn release_resources(&self) {
-        if final_phase(&self.pod, &self.observed).is_some()
-            && !self.observed.slots.values().any(ContainerSlot::is_running)
-        {
+        if final_phase(&self.pod, &self.observed).is_some() && !self.observed.any_running() {
             self.shared.devices.retain(|uid| uid != self.uid);
             self.shared.cpus.retain(|uid| uid != self.uid);
         }

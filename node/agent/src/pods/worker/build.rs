@@ -56,19 +56,15 @@ impl Worker {
         let pod = self.build_pod(container, spec).await?;
         let connection = self.shared.lookup.expect_build(&self.uid);
         let config = Arc::clone(&self.shared.config);
-        let sender = self.self_sender.clone();
         let id = state.id.clone();
-        let task = tokio::spawn(async move {
+        let task = self.spawn(async move {
             if let Ok(Ok(connection)) = tokio::time::timeout(CONNECT_TIMEOUT, connection).await
                 && let Ok(connection) = connection.await
                 && let Some(builder) = &config.builder
             {
                 builder.serve(pod, connection).await;
             }
-            if let Some(sender) = sender.upgrade() {
-                let exit = Exit { code: 0, signal: 0, oom_killed: false, at: config.clock.now() };
-                let _ = sender.send(Message::Exited { id, exit });
-            }
+            Message::Exited { id, exit: Exit { code: 0, signal: 0, oom_killed: false, at: config.clock.now() } }
         });
         self.hooks.insert(state.id.clone(), AbortOnDropHandle::new(task));
         self.record_start(container, state).await;

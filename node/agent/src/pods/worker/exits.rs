@@ -9,7 +9,7 @@ use super::{SIGKILL, UNKNOWN_EXIT_CODE, Worker};
 use crate::api_pod::{ContainerKind, container_named, containers};
 use crate::files;
 use crate::pods::adopt::adopt_missed;
-use crate::pods::model::{ContainerSlot, Sandbox, restarts_all};
+use crate::pods::model::{Sandbox, restarts_all};
 use crate::pods::termination;
 use crate::ports::{Exit, PodState, PortError};
 
@@ -85,7 +85,7 @@ impl Worker {
     /// Makes the worker and the runtime agree on what runs in a sandbox. Creating a sandbox replaces a lost one, and the
     /// event of that loss may then come late or never.
     pub(super) async fn reconcile_containers(&mut self, sandbox: &PodState) -> Result<(), PortError> {
-        if sandbox.containers.is_empty() && self.observed.slots.values().any(ContainerSlot::is_running) {
+        if sandbox.containers.is_empty() && self.observed.any_running() {
             self.on_sandbox_lost();
         }
         adopt_missed(&mut self.observed, &self.pod, sandbox, self.shared.config.clock.now());

@@ -25,13 +25,9 @@ impl Worker {
             pod_ip: self.observed.ips.first().copied(),
             handler,
         };
-        let (sender, container_id) = (self.self_sender.clone(), id.clone());
-        let task = tokio::spawn(async move {
-            let result = hook.run().await;
-            if let Some(sender) = sender.upgrade() {
-                let _ = sender.send(Message::HookFinished { id: container_id, hook: kind, result });
-            }
-        });
+        let container_id = id.clone();
+        let task =
+            self.spawn(async move { Message::HookFinished { id: container_id, hook: kind, result: hook.run().await } });
         self.hooks.insert(id, AbortOnDropHandle::new(task));
     }
 

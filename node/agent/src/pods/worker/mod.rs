@@ -23,8 +23,11 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Pod, PodStatus};
 use corten_base::Timestamp;
+use futures::FutureExt;
+use futures::future::OptionFuture;
 use kube::ResourceExt;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -42,7 +45,6 @@ use super::view::view;
 use super::writer::StatusWriter;
 use crate::api_pod::is_static_pod;
 use crate::container::ContainerImages;
-use crate::pod_logs::PodLogs;
 use crate::ports::{ContainerSpec, Exit, PodRange, PodState};
 use crate::probes::{ProbeContext, ProbeUpdate, Probes};
 use crate::sources::{Changes, PodSources};
@@ -242,15 +244,9 @@ impl Worker {
                 self.shared.lookup.metrics().observe_pod_start(since.elapsed());
                 tracing::debug!(elapsed = ?since.elapsed(), "pod is running");
             }
-            let sleep = async {
-                match wake {
-                    Some(time) => {
-                        let now = self.shared.config.clock.now();
-                        tokio::time::sleep(Duration::try_from(time.duration_since(now)).unwrap_or_default()).await;
-                    }
-                    None => std::future::pending().await,
-                }
-            };
+            let sleep =
+                wake.map(|time| tokio::time::sleep(time.duration_since(self.now()).try_into().unwrap_or_default()));
+            let source_changed = self.sources.as_mut().map(|(_, changes)| changes.next());
             tokio::select! {
                 message = self.inbox.recv() => match message {
                     Some(message) => self.handle_message(message),
@@ -258,12 +254,12 @@ impl Worker {
                     None => return,
                 },
                 Some(verdict) = self.verdicts.recv() => self.on_probe_result(verdict),
-                () = changed(&mut self.sources) => self.retry_now(),
+                Some(()) = OptionFuture::from(source_changed) => self.retry_now(),
                 Ok(()) = self.resources_freed.changed(), if self.observed.resize.pending.is_some() => self.admit_resize(),
                 Ok(()) = suspension.changed() => {}
                 Ok(()) = self.pod_ranges.changed() => {}
                 () = self.shared_network.lost(&mut views) => {}
-                () = sleep => {}
+                Some(()) = OptionFuture::from(sleep) => {}
             }
             // Drain the other queued messages before planning.
             while let Ok(message) = self.inbox.try_recv() {
@@ -274,6 +270,17 @@ impl Worker {
 
     fn now(&self) -> Timestamp {
         self.shared.config.clock.now()
+    }
+
+    /// Whether the pod is being stopped or has reached its final phase.
+    fn is_ending(&self) -> bool {
+        self.observed.stop_deadline().is_some() || final_phase(&self.pod, &self.observed).is_some()
+    }
+
+    /// Runs `work` in a task, and sends its result to this worker if that still exists.
+    fn spawn(&self, work: impl Future<Output = Message> + Send + 'static) -> JoinHandle<()> {
+        let sender = self.self_sender.clone();
+        tokio::spawn(work.map(move |message| drop(sender.upgrade().map(|sender| sender.send(message)))))
     }
 
     fn handle_message(&mut self, message: Message) {
@@ -383,6 +390,7 @@ impl Worker {
     /// finalizer may delay: until then it must not get another worker.
     async fn finish(mut self) {
         self.release_resources();
+        let logs = self.logs();
         let config = &self.shared.config;
         let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
         if !self.observed.removed {
@@ -394,7 +402,6 @@ impl Worker {
         }
         self.shared.lookup.forget(&namespace, &name, &self.uid);
         self.shared.allocations.forget(&self.uid);
-        let logs = PodLogs(config.pod_log_dir(&namespace, &name, &self.uid));
         let (catalog, uid) = (Arc::clone(&self.shared.log_catalog), self.uid.clone());
         let archive = corten_base::blocking(move || {
             catalog.archive_pod(&uid);
@@ -407,13 +414,5 @@ impl Worker {
                 None => return,
             }
         }
-    }
-}
-
-/// Returns when an object that the pod references has changed.
-async fn changed(sources: &mut Option<(PodSources, Changes)>) {
-    match sources {
-        Some((_, changes)) => changes.next().await,
-        None => std::future::pending().await,
     }
 }

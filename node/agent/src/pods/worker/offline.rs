@@ -11,7 +11,7 @@ use corten_api::pod_options::PodOptions;
 use super::Worker;
 use crate::api_pod::is_static_pod;
 use crate::env::config_error;
-use crate::pods::model::{ImageState, Sandbox, final_phase};
+use crate::pods::model::{ImageState, Sandbox};
 use crate::pods::saved::{SavedPod, SavedPods};
 use crate::ports::{ContainerSpec, PortError};
 use crate::{cgroup_settings, files, pod_options};
@@ -41,9 +41,7 @@ impl Worker {
 
     /// Ensures that no later agent restarts a pod that is ending.
     pub(super) fn forget_if_ending(&mut self) {
-        if self.is_saved
-            && (self.observed.stop_deadline().is_some() || final_phase(&self.pod, &self.observed).is_some())
-        {
+        if self.is_saved && self.is_ending() {
             self.is_saved = false;
             SavedPods::of(&self.shared.config).inspect(|files| files.remove(&self.uid));
         }

@@ -54,11 +54,10 @@ impl Worker {
         self.listener = container.zip(PodOptions::of(&self.pod).await_listener).map(|(container, ports)| {
             let network = Arc::clone(&self.shared.config.network);
             let uid = self.uid.clone();
-            let sender = self.self_sender.clone();
             let message = Message::Listening { id: container.id.clone() };
-            let task = tokio::spawn(async move {
+            let task = self.spawn(async move {
                 listening::poll(&*network, &uid, &ports, LISTENER_TIMEOUT).await;
-                let _ = sender.upgrade().map(|sender| sender.send(message));
+                message
             });
             (container.id.clone(), AbortOnDropHandle::new(task))
         });

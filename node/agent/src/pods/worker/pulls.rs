@@ -17,6 +17,13 @@ impl Worker {
         if self.container(name).is_none_or(|container| container.image.as_deref() != Some(reference)) {
             return;
         }
+        if result.as_ref().is_err_and(|failure| failure.reason == "ErrImagePull") {
+            let container = name.to_owned();
+            self.spawn(async move {
+                tokio::time::sleep(PULL_ERROR_DURATION).await;
+                Message::BackOff { container }
+            });
+        }
         let Some(slot) = self.observed.slots.get_mut(name) else { return };
         slot.image = match result {
             Ok(fetched) => {
@@ -28,15 +35,6 @@ impl Worker {
                 slot.pull_delay = Some(delay);
                 // The pull failure replaces any earlier start failure as the waiting reason.
                 slot.waiting_reason = None;
-                if failure.reason == "ErrImagePull" {
-                    let (sender, container) = (self.self_sender.clone(), name.to_owned());
-                    tokio::spawn(async move {
-                        tokio::time::sleep(PULL_ERROR_DURATION).await;
-                        if let Some(sender) = sender.upgrade() {
-                            let _ = sender.send(Message::BackOff { container });
-                        }
-                    });
-                }
                 ImageState::Failed {
                     failure,
                     until: now + delay,

@@ -16,7 +16,6 @@ use tokio::sync::watch;
 use super::Worker;
 use crate::lookup::PodView;
 use crate::pods::admission::Rejection;
-use crate::pods::model::final_phase;
 
 /// How long a pod waits for its owner to start on this node.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -64,7 +63,7 @@ impl Worker {
             && view.pod.metadata.deletion_timestamp.is_none()
             && labels.iter().all(|(key, value)| view.pod.labels().get(key) == Some(value))
             && !view.ips.is_empty()
-            && view.containers.iter().any(|container| container.running)
+            && view.is_running()
     }
 
     /// Fails the pod if its network is no longer its owner's, or if no owner has come.
@@ -77,7 +76,7 @@ impl Worker {
             return;
         }
         self.shared_network = SharedNetwork::Unused;
-        if self.observed.stop_deadline().is_none() && final_phase(&self.pod, &self.observed).is_none() {
+        if !self.is_ending() {
             let message = "the pod whose network it uses is gone".to_owned();
             self.events.warning(None, LOST, message.clone());
             self.observed.rejection = Some(Rejection { reason: LOST.to_owned(), message });

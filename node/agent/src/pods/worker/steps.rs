@@ -11,9 +11,7 @@ use tracing::Instrument;
 
 use super::super::admission::host_ports;
 use super::super::images::{self, ImageFailure};
-use super::super::model::{
-    ContainerSlot, ImageState, PostStart, Sandbox, StopStage, Stopping, TerminationInfo, WaitingReason,
-};
+use super::super::model::{ImageState, PostStart, Sandbox, StopStage, Stopping, TerminationInfo, WaitingReason};
 use super::shared_network::SharedNetwork;
 use super::{HookKind, Message, Worker};
 use crate::api_pod::container_named;
@@ -51,7 +49,7 @@ impl Worker {
                 self.observed.limits.get_or_insert_with(|| resources::pod(&self.pod));
                 self.sandbox_delay = None;
                 self.observed.sandbox_error = None;
-                if self.observed.slots.values().any(ContainerSlot::is_running) {
+                if self.observed.any_running() {
                     // Adopted containers may write to another directory.
                     self.reconcile_logs().await;
                 }
@@ -133,7 +131,7 @@ impl Worker {
             return Ok(String::new());
         }
         let handler = self.shared.sources.runtime_handler(class).await;
-        let runs = self.observed.slots.values().any(ContainerSlot::is_running);
+        let runs = self.observed.any_running();
         match handler {
             Ok(Some(handler)) if self.shared.config.runtime.has_handler(&handler) => Ok(handler),
             // A running pod was already admitted.
@@ -185,18 +183,16 @@ impl Worker {
             async move { images::fetch(&shared.puller, &shared.sources, &pod, &container, &events).await }
                 .in_current_span(),
         );
-        let (sender, name) = (self.self_sender.clone(), name.to_owned());
+        let name = name.to_owned();
         let reference = reference.unwrap_or_default();
         let named = reference.clone();
-        tokio::spawn(async move {
+        self.spawn(async move {
             let died = |error| {
                 let message = format!("image pull task failed: {error}");
                 ImageFailure { reference: named, reason: "ErrImagePull", message }
             };
             let result = work.await.unwrap_or_else(|error| Err(died(error)));
-            if let Some(sender) = sender.upgrade() {
-                let _ = sender.send(Message::Fetched { container: name, reference, result: Box::new(result) });
-            }
+            Message::Fetched { container: name, reference, result: Box::new(result) }
         });
     }
 

@@ -1,6 +1,6 @@
 //! SPDY client for exec and attach: presents a remote command as a local session.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::fd::OwnedFd;
 
@@ -9,14 +9,15 @@ use corten_streams::AsyncFile;
 use futures::future::join_all;
 use rustix::pipe::{PipeFlags, pipe_with};
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf};
 use tokio::sync::{mpsc, oneshot};
 
 use super::frame::{self, Frame};
 use super::headers::Headers;
 use super::{channel_name, write};
 use crate::ports::Session;
-use crate::serve::streams::Channel;
+use crate::serve::Upgraded;
+use crate::serve::streams::{Channel, StreamOptions};
 
 /// Maximum size of the final status, in bytes.
 const STATUS_LIMIT: usize = 64 * 1024;
@@ -24,7 +25,7 @@ const STATUS_LIMIT: usize = 64 * 1024;
 const CANNOT_RUN: i32 = 126;
 
 /// Channels by stream ID.
-type Streams = HashMap<u32, Channel>;
+type Streams = BTreeMap<u32, Channel>;
 
 /// Result of a session.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,20 +41,13 @@ enum SessionResult {
 ///
 /// # Errors
 /// If the process has run out of file descriptors.
-pub fn remote_session<S>(connection: S, stdin: bool, tty: bool) -> io::Result<Session>
-where
-    S: AsyncRead + AsyncWrite + Send + 'static,
-{
-    let channels = [(Channel::Error, true), (Channel::Stdin, stdin), (Channel::Stdout, true)];
-    let channels = channels.into_iter().chain([(Channel::Stderr, !tty), (Channel::Resize, tty)]);
-    let numbers = (1..).step_by(2);
-    let streams: Streams = numbers.zip(channels.filter_map(|(channel, enabled)| enabled.then_some(channel))).collect();
+pub fn remote_session<S: Upgraded>(connection: S, stdin: bool, tty: bool) -> io::Result<Session> {
+    let streams: Streams =
+        (1..).step_by(2).zip(StreamOptions { stdin, stdout: true, stderr: !tty, tty }.channels()).collect();
     let number =
         |channel: Channel| streams.iter().find(|(_, candidate)| **candidate == channel).map(|(number, _)| *number);
     let (frames, queue) = mpsc::channel(8);
-    let mut opening: Vec<(u32, Channel)> = streams.iter().map(|(number, channel)| (*number, *channel)).collect();
-    opening.sort_by_key(|(number, _)| *number);
-    for (stream, channel) in opening {
+    for (&stream, &channel) in &streams {
         let headers = Headers::from([("streamtype".to_owned(), channel_name(channel).to_owned())]);
         // The queue has capacity for all of them.
         let _ = frames.try_send(Frame::SynStream { stream, headers, fin: false });
@@ -147,15 +141,12 @@ async fn send_sizes(mut sizes: mpsc::Receiver<(u16, u16)>, stream: u32, frames: 
 }
 
 /// Dispatches incoming frames until the server sends the final status.
-async fn read<S>(
+async fn read<S: Upgraded>(
     mut from: ReadHalf<S>,
     streams: &Streams,
     outputs: HashMap<Channel, mpsc::Sender<Bytes>>,
     frames: mpsc::Sender<Frame>,
-) -> SessionResult
-where
-    S: AsyncRead + AsyncWrite,
-{
+) -> SessionResult {
     let (mut decoder, mut status) = (frame::Decoder::new(), Vec::new());
     loop {
         let frame = match frame::read(&mut from, &mut decoder).await {

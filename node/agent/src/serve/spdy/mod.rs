@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
+use crate::serve::Upgraded;
 use crate::serve::budget::{STREAM_BYTES, Share};
 use crate::serve::streams::{Channel, Remote, StreamOptions};
 use frame::{Decoder, Frame};
@@ -71,10 +72,7 @@ impl Output {
 
 /// Serves a connection and yields streams as the client opens them. The task ends when the client disconnects, or
 /// shortly after `GoAway` is sent.
-pub(crate) fn accept<S>(connection: S, share: Share) -> (mpsc::Receiver<Stream>, JoinHandle<()>)
-where
-    S: AsyncRead + AsyncWrite + Send + 'static,
-{
+pub(crate) fn accept<S: Upgraded>(connection: S, share: Share) -> (mpsc::Receiver<Stream>, JoinHandle<()>) {
     let (reader, writer) = tokio::io::split(connection);
     let (opened, streams) = mpsc::channel(16);
     let (frames, queue) = mpsc::channel(8);
@@ -92,15 +90,12 @@ where
 }
 
 /// Dispatches frames to their streams until the client disconnects.
-async fn read<S>(
+async fn read<S: Upgraded>(
     mut from: ReadHalf<S>,
     opened: mpsc::Sender<Stream>,
     frames: mpsc::Sender<Frame>,
     session: &Share,
-) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite,
-{
+) -> io::Result<()> {
     let mut decoder = Decoder::new();
     let mut inputs: HashMap<u32, mpsc::Sender<Bytes>> = HashMap::new();
     let slots = Arc::new(Semaphore::new(STREAM_LIMIT));
@@ -147,10 +142,7 @@ where
 }
 
 /// Writes frames until `GoAway` is sent or all senders are dropped.
-async fn write<S>(mut to: WriteHalf<S>, mut queue: mpsc::Receiver<Frame>) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite,
-{
+async fn write<S: Upgraded>(mut to: WriteHalf<S>, mut queue: mpsc::Receiver<Frame>) -> io::Result<()> {
     let mut deflate = Compressor::new()?;
     while let Some(frame) = queue.recv().await {
         to.write_all(&frame::encode(&frame, &mut deflate)?).await?;
@@ -165,22 +157,13 @@ where
 }
 
 /// Serves the streams of a remote command. Returns `None` if the client does not open the streams it requested.
-pub(crate) async fn remote<S>(connection: S, options: StreamOptions, share: Share) -> Option<(Remote, JoinHandle<()>)>
-where
-    S: AsyncRead + AsyncWrite + Send + 'static,
-{
+pub(crate) async fn remote<S: Upgraded>(
+    connection: S,
+    options: StreamOptions,
+    share: Share,
+) -> Option<(Remote, JoinHandle<()>)> {
     let (mut opened, connection) = accept(connection, share);
-    let mut missing = vec![Channel::Error];
-    for (channel, want) in [
-        (Channel::Stdin, options.stdin),
-        (Channel::Stdout, options.stdout),
-        (Channel::Stderr, options.stderr),
-        (Channel::Resize, options.tty),
-    ] {
-        if want {
-            missing.push(channel);
-        }
-    }
+    let mut missing = Vec::from_iter(options.channels());
     let mut streams: HashMap<Channel, Stream> = HashMap::new();
     let collect = async {
         while !missing.is_empty() {

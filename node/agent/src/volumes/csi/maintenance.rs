@@ -8,6 +8,7 @@ use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQu
 use corten_api::quantity::Quantity;
 use corten_base::Backoff;
 use corten_client::{Api, error_message, reference};
+use futures::future::OptionFuture;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -68,7 +69,7 @@ impl Csi {
             let until = retry_delay.map(|delay| Instant::now() + delay).into_iter().chain(repeats.then_some(due)).min();
             tokio::select! {
                 () = changes.next() => {}
-                () = sleep_until(until) => {}
+                Some(()) = OptionFuture::from(until.map(tokio::time::sleep_until)) => {}
             }
         }
     }
@@ -138,13 +139,6 @@ impl Csi {
         let message = format!("MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}");
         self.recorder.normal(&self.clock, reference(pod), "FileSystemResizeSuccessful", message);
         Ok(())
-    }
-}
-
-async fn sleep_until(time: Option<Instant>) {
-    match time {
-        Some(time) => tokio::time::sleep_until(time).await,
-        None => std::future::pending().await,
     }
 }
 

@@ -132,7 +132,7 @@ impl Csi {
 
     /// Returns the target path of a volume for a pod.
     pub(super) fn target(&self, uid: &str, volume: &CsiVolume) -> PathBuf {
-        VolumePaths::new(&self.data_dir, uid, volume.record()).target
+        VolumePaths::new(&self.data_dir, uid, &volume.record).target
     }
 
     /// Fetches a driver's policy from its CSIDriver object.

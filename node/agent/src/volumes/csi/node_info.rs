@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::Node;
 use corten_api::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
-use corten_api::meta::{ObjectMeta, OwnerReference};
+use corten_api::meta::ObjectMeta;
 use corten_client::{Api, error_message};
 use corten_grpc::csi::NodeGetInfoResponse;
 use kube::ResourceExt;
@@ -88,14 +88,7 @@ impl NodeInfoManager {
         let api: Api<CSINode> = Api::all(self.sources.client().clone());
         let failed = |error: &kube::Error| format!("cannot write the CSINode: {}", error_message(error));
         let name = self.sources.node_name();
-        let node = self.sources.fetch_node().await?;
-        let owner = OwnerReference {
-            api_version: "v1".to_owned(),
-            kind: "Node".to_owned(),
-            name: node.name_any(),
-            uid: node.uid().unwrap_or_default(),
-            ..OwnerReference::default()
-        };
+        let owner = crate::node::owner(&self.sources.fetch_node().await?);
         for _ in 0..MAX_ATTEMPTS {
             let found = api.get_opt(name).await.map_err(|error| failed(&error))?;
             let drivers = next(found.as_ref().map_or(&[], |found| &found.spec.drivers));

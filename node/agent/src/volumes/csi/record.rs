@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use corten_base::if_found;
 use serde_json::{Map, Value};
 
 use super::paths::records_dir;
@@ -30,12 +31,12 @@ pub(super) enum Progress {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::volumes) struct Record {
     /// PersistentVolume name, or the volume name in the pod spec for an inline volume.
-    pub(super) name: String,
+    pub(in crate::volumes) name: String,
     pub(super) driver: String,
     /// The driver's volume ID.
     pub(super) handle: String,
     /// Whether the volume mode is Block.
-    pub(super) block: bool,
+    pub(in crate::volumes) block: bool,
     /// Whether it is an inline ephemeral volume.
     pub(super) ephemeral: bool,
     /// Name of the VolumeAttachment, if the volume needs one.
@@ -127,10 +128,7 @@ type RecordEntry = (PathBuf, io::Result<Record>);
 
 /// Lists the records of a pod.
 pub(super) fn list_for_pod(data_dir: &Path, uid: &str) -> io::Result<Vec<RecordEntry>> {
-    let entries = match fs::read_dir(records_dir(data_dir, uid)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_found(fs::read_dir(records_dir(data_dir, uid)))? else { return Ok(Vec::new()) };
     let mut found = Vec::new();
     for entry in entries {
         let dir = entry?.path();
@@ -144,10 +142,7 @@ pub(super) fn list_for_pod(data_dir: &Path, uid: &str) -> io::Result<Vec<RecordE
 /// Lists the records of all pods.
 pub(super) fn list_all(data_dir: &Path) -> io::Result<Vec<RecordEntry>> {
     let mut all = Vec::new();
-    let pods = match fs::read_dir(data_dir.join("pods")) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(all),
-        pods => pods?,
-    };
+    let Some(pods) = if_found(fs::read_dir(data_dir.join("pods")))? else { return Ok(all) };
     for pod in pods {
         all.extend(list_for_pod(data_dir, &pod?.file_name().to_string_lossy())?);
     }

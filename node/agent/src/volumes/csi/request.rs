@@ -20,7 +20,7 @@ pub(super) type SecretName = (String, String);
 /// Parameters of a pod's CSI volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::volumes) struct CsiVolume {
-    pub(super) record: Record,
+    pub(in crate::volumes) record: Record,
     pub(super) fs_type: String,
     pub(super) mount_options: Vec<String>,
     /// Kubernetes access modes of the volume.
@@ -86,20 +86,6 @@ impl CsiVolume {
             publish_secret: source.node_publish_secret_ref.map(|secret| (namespace, secret.name)),
             ..Self::default()
         }
-    }
-
-    pub(super) fn record(&self) -> &Record {
-        &self.record
-    }
-
-    /// Returns the name used in messages.
-    pub(in crate::volumes) fn name(&self) -> String {
-        self.record.name.clone()
-    }
-
-    /// Returns whether the volume mode is Block.
-    pub(in crate::volumes) fn is_block(&self) -> bool {
-        self.record.block
     }
 
     /// Returns whether the volume has a single-node access mode.

@@ -1,12 +1,12 @@
 //! CSI volume teardown: unpublish and unstage.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::try_blocking;
+use corten_base::{if_found, try_blocking};
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::Csi;
@@ -96,10 +96,7 @@ fn remove_empty(path: &Path) -> io::Result<()> {
         Ok(_) => fs::remove_file(path),
         Err(error) => Err(error),
     };
-    match removed {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    if_found(removed)?;
     // Also remove the parent directory if it is empty.
     let _ = path.parent().map(fs::remove_dir);
     Ok(())

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use corten_base::if_found;
 use corten_grpc::cri::{ContainerConfig, PodSandboxConfig};
 use corten_grpc::tonic::Status;
 use parking_lot::Mutex;
@@ -145,13 +146,9 @@ impl Records {
     /// Removes a sandbox's record and files.
     pub(super) fn remove(&self, id: &str) -> Result<(), Status> {
         let mut all = self.all.lock();
-        match fs::remove_dir_all(self.dir(id)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(&self.dir(id), &error)),
-            _ => {
-                all.remove(id);
-                Ok(())
-            }
-        }
+        if_found(fs::remove_dir_all(self.dir(id))).map_err(|error| failed(&self.dir(id), &error))?;
+        all.remove(id);
+        Ok(())
     }
 }
 
