@@ -8,7 +8,7 @@ use rustix::io::Errno;
 
 use crate::family::{in_any, single};
 use crate::ipam::{self, PodAddresses};
-use crate::netlink::{Batch, Events, Message, Socket, first_error};
+use crate::netlink::{Events, Message, Socket};
 use crate::routing::{self, Link, ROUTE_PROTOCOL, Route, Setting, Via};
 use crate::uplink::Uplink;
 use crate::{Config, IpFamily, Overlay, Problem, Range, ipv6, links};
@@ -124,9 +124,7 @@ pub(crate) fn problem(error: &io::Error) -> Problem {
 }
 
 fn configure(socket: &Socket, link: &Link, setting: Setting, value: bool) -> io::Result<()> {
-    let mut batch = Batch::default();
-    routing::configure(&mut batch, link.index, setting, value);
-    first_error(socket.call(&batch)?, &[Errno::NODEV])
+    socket.apply(&[Errno::NODEV], |batch| routing::configure(batch, link.index, setting, value))
 }
 
 /// Sets up the link and routes for the service CIDRs. Local processes need the route to reach Services, because DNAT
@@ -144,40 +142,36 @@ fn ensure_service_link(
             routing::find_link(socket, SERVICE_LINK)?.ok_or(io::ErrorKind::NotFound)?
         }
     };
-    let mut batch = Batch::default();
-    routing::bring_up(&mut batch, 1); // loopback: services reach the node itself through it
-    routing::disable_ipv6_autoconf(&mut batch, link.index);
-    first_error(socket.call(&batch)?, &[Errno::AFNOSUPPORT, Errno::OPNOTSUPP])?;
+    socket.apply(&[Errno::AFNOSUPPORT, Errno::OPNOTSUPP], |batch| {
+        routing::bring_up(batch, 1); // loopback: services reach the node itself through it
+        routing::disable_ipv6_autoconf(batch, link.index);
+    })?;
     if config.is_dual_stack() {
         ipv6::enable_loopback()?;
         ipv6::enable(SERVICE_LINK)?;
     }
-    let mut batch = Batch::default();
-    routing::add_address(&mut batch, link.index, config.dns_address, libc::RT_SCOPE_HOST);
-    routing::bring_up(&mut batch, link.index);
-    stale.iter().for_each(|(index, address)| routing::delete_address(&mut batch, *index, *address));
-    for gateway in gateways {
-        // Masquerading needs an IPv4 address without host scope.
-        let is_only = gateway.is_ipv4() && config.address(IpFamily::V4).is_none();
-        let scope = if is_only { libc::RT_SCOPE_UNIVERSE } else { libc::RT_SCOPE_HOST };
-        routing::add_address(&mut batch, link.index, *gateway, scope);
-    }
-    first_error(socket.call(&batch)?, &[])?;
+    socket.apply(&[], |batch| {
+        routing::add_address(batch, link.index, config.dns_address, libc::RT_SCOPE_HOST);
+        routing::bring_up(batch, link.index);
+        stale.iter().for_each(|(index, address)| routing::delete_address(batch, *index, *address));
+        for gateway in gateways {
+            // Masquerading needs an IPv4 address without host scope.
+            let is_only = gateway.is_ipv4() && config.address(IpFamily::V4).is_none();
+            let scope = if is_only { libc::RT_SCOPE_UNIVERSE } else { libc::RT_SCOPE_HOST };
+            routing::add_address(batch, link.index, *gateway, scope);
+        }
+    })?;
     let uplink = Uplink::find(socket, config)?;
-    let mut batch = Batch::default();
-    for range in &config.service_ranges {
-        routing::add_route(&mut batch, *range, &Via::Link(link.index, uplink.source(IpFamily::of(range.0))));
-    }
-    first_error(socket.call(&batch)?, &[])
+    socket.apply(&[], |batch| {
+        for range in &config.service_ranges {
+            routing::add_route(batch, *range, &Via::Link(link.index, uplink.source(IpFamily::of(range.0))));
+        }
+    })
 }
 
 /// Creates a dummy link, or an empty bridge on kernels without dummy support.
 pub(crate) fn add_dummy_link(socket: &Socket, name: &str) -> io::Result<()> {
-    let add = |kind| {
-        let mut batch = Batch::default();
-        routing::add_link(&mut batch, name, kind);
-        first_error(socket.call(&batch)?, &[Errno::EXIST])
-    };
+    let add = |kind| socket.apply(&[Errno::EXIST], |batch| routing::add_link(batch, name, kind, |_| {}, |_| {}));
     add("dummy").or_else(|_| add("bridge"))
 }
 
@@ -219,10 +213,10 @@ fn is_unreachable(route: &Route) -> bool {
 /// Sets unreachable routes for the node's pod CIDRs, so that packets for unallocated pod IPs do not leave the host.
 fn set_unreachable_routes(socket: &Socket, present: &[Route], ranges: &[Range]) -> io::Result<()> {
     let outdated = present.iter().filter(|route| is_unreachable(route) && !ranges.contains(&route.to));
-    let mut batch = Batch::default();
-    outdated.for_each(|route| routing::delete_route(&mut batch, route));
-    ranges.iter().for_each(|range| routing::add_route(&mut batch, *range, &Via::Unreachable));
-    first_error(socket.call(&batch)?, &[Errno::SRCH])
+    socket.apply(&[Errno::SRCH], |batch| {
+        outdated.for_each(|route| routing::delete_route(batch, route));
+        ranges.iter().for_each(|range| routing::add_route(batch, *range, &Via::Unreachable));
+    })
 }
 
 /// Removes corten's IPv6 addresses and routes, after a restore has taken the cluster back to IPv4.
@@ -233,9 +227,7 @@ pub(crate) fn remove_ipv6() -> io::Result<()> {
     };
     routing::links(&socket)?.into_iter().filter(is_ours).for_each(|link| ipv6::disable(&link.name));
     for route in routing::all_routes(&socket, &[IpFamily::V6])?.iter().filter(|it| it.protocol == ROUTE_PROTOCOL) {
-        let mut batch = Batch::default();
-        routing::delete_route(&mut batch, route);
-        first_error(socket.call(&batch)?, &[Errno::SRCH])?;
+        socket.apply(&[Errno::SRCH], |batch| routing::delete_route(batch, route))?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::family::{ipv4, single};
 use crate::ipam::PodAddresses;
-use crate::netlink::{Batch, Socket, first_error};
+use crate::netlink::{Batch, Socket};
 use crate::routing::{self, Link, Mac, Setting, Via};
 use crate::uplink::Uplink;
 use crate::{IpFamily, ipv6};
@@ -91,9 +91,7 @@ fn set_pod_end_mtu(mtu: u32) -> io::Result<()> {
 }
 
 pub(crate) fn set_mtu(socket: &Socket, link: &Link, mtu: u32) -> io::Result<()> {
-    let mut batch = Batch::default();
-    routing::set_mtu(&mut batch, link.index, mtu);
-    first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])
+    socket.apply(&[rustix::io::Errno::NODEV], |batch| routing::set_mtu(batch, link.index, mtu))
 }
 
 /// Connects a pod's namespace to the host. Idempotent; completes an interrupted earlier call.
@@ -112,9 +110,8 @@ pub(crate) fn attach(pod: &str, addresses: PodAddresses, netns: &Path, uplink: U
             return configure_host_end(&socket, pod, &link, addresses, uplink);
         }
         // The peer is in a namespace that the pod no longer uses, or that was only partly set up.
-        let mut batch = Batch::default();
-        routing::delete_link(&mut batch, link.index);
-        first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])?;
+
+        remove(&socket, &[link])?;
     }
     create(&socket, &name, pod, addresses, netns, uplink)
 }
@@ -128,9 +125,9 @@ pub(crate) fn create(
     netns: &File,
     uplink: Uplink,
 ) -> io::Result<()> {
-    let mut batch = Batch::default();
-    routing::add_veth(&mut batch, (name, GATEWAY_MAC), (POD_LINK, pod_mac(addresses.ipv4)), netns.as_fd());
-    first_error(socket.call(&batch)?, &[])?;
+    socket.apply(&[], |batch| {
+        routing::add_veth(batch, (name, Some(GATEWAY_MAC)), (POD_LINK, pod_mac(addresses.ipv4)), netns.as_fd(), |_| {});
+    })?;
     let link = routing::find_link(socket, name)?.ok_or(io::ErrorKind::NotFound)?;
     configure_host_end(socket, alias, &link, addresses, uplink)?;
     if !in_namespace(netns, || set_pod_end_mtu(uplink.pod_mtu).and_then(|()| configure_pod_end(addresses)))? {
@@ -155,16 +152,16 @@ pub(crate) fn configure_host_end(
         Some(_) => ipv6::enable(&link.name)?,
         None => ipv6::disable(&link.name),
     }
-    let mut batch = Batch::default();
-    routing::set_alias(&mut batch, link.index, pod);
-    // A new link inherits net.ipv4.conf.default.forwarding, which may be off.
-    routing::configure(&mut batch, link.index, Setting::Forwarding, true);
-    routing::bring_up(&mut batch, link.index);
-    for address in addresses.all() {
-        routing::add_neighbour(&mut batch, link.index, address, pod_mac(addresses.ipv4));
-        routing::add_route(&mut batch, single(address), &Via::Link(link.index, uplink.source(IpFamily::of(address))));
-    }
-    first_error(socket.call(&batch)?, &[])
+    socket.apply(&[], |batch| {
+        routing::set_alias(batch, link.index, pod);
+        // A new link inherits net.ipv4.conf.default.forwarding, which may be off.
+        routing::configure(batch, link.index, Setting::Forwarding, true);
+        routing::bring_up(batch, link.index);
+        for address in addresses.all() {
+            routing::add_neighbour(batch, link.index, address, pod_mac(addresses.ipv4));
+            routing::add_route(batch, single(address), &Via::Link(link.index, uplink.source(IpFamily::of(address))));
+        }
+    })
 }
 
 /// Configures the pod end. Must run in the pod's namespace. Returns false if the pod has no such link.
@@ -172,17 +169,17 @@ fn configure_pod_end(addresses: PodAddresses) -> io::Result<bool> {
     let socket = Socket::route()?;
     let Some(link) = routing::find_link(&socket, POD_LINK)? else { return Ok(false) };
     disable_ipv6_autoconf(&socket, link.index)?;
-    let mut batch = Batch::default();
-    routing::bring_up(&mut batch, 1); // the first link of every namespace is its loopback
-    routing::bring_up(&mut batch, link.index);
-    routing::add_route(&mut batch, single(IPV4_GATEWAY), &Via::Link(link.index, None));
-    for (address, gateway) in addresses.all().zip([IPV4_GATEWAY, IPV6_GATEWAY]) {
-        routing::add_address(&mut batch, link.index, address, libc::RT_SCOPE_UNIVERSE);
-        routing::add_neighbour(&mut batch, link.index, gateway, GATEWAY_MAC);
-        routing::add_default_route(&mut batch, link.index, gateway);
-    }
-    // This error means that the pod has turned IPv6 off with a sysctl.
-    first_error(socket.call(&batch)?, &[rustix::io::Errno::ACCESS])?;
+    // The ignored error means that the pod has turned IPv6 off with a sysctl.
+    socket.apply(&[rustix::io::Errno::ACCESS], |batch| {
+        routing::bring_up(batch, 1); // the first link of every namespace is its loopback
+        routing::bring_up(batch, link.index);
+        routing::add_route(batch, single(IPV4_GATEWAY), &Via::Link(link.index, None));
+        for (address, gateway) in addresses.all().zip([IPV4_GATEWAY, IPV6_GATEWAY]) {
+            routing::add_address(batch, link.index, address, libc::RT_SCOPE_UNIVERSE);
+            routing::add_neighbour(batch, link.index, gateway, GATEWAY_MAC);
+            routing::add_default_route(batch, link.index, gateway);
+        }
+    })?;
     Ok(true)
 }
 
@@ -215,9 +212,9 @@ pub(crate) fn detach(pod: &str) -> io::Result<bool> {
 
 /// Removes links, ignoring those that no longer exist.
 pub(crate) fn remove(socket: &Socket, links: &[Link]) -> io::Result<()> {
-    let mut batch = Batch::default();
-    links.iter().for_each(|link| routing::delete_link(&mut batch, link.index));
-    first_error(socket.call(&batch)?, &[rustix::io::Errno::NODEV])
+    socket.apply(&[rustix::io::Errno::NODEV], |batch| {
+        links.iter().for_each(|link| routing::delete_link(batch, link.index));
+    })
 }
 
 /// Lists the host ends of all pod veth pairs, including partly configured ones, which have no alias.

@@ -243,13 +243,7 @@ impl Network {
         tracing::debug!(cidrs = ?Vec::from_iter(ranges.iter().copied().map(cidr)), "pod CIDRs changed");
         let (state, desired) = (Arc::clone(&self.state), ranges.clone());
         // First, because the routes of new pods may need a gateway address.
-        let result = try_blocking(move || {
-            state.update_host(|host| {
-                host.pod_ranges = desired;
-                true
-            })
-        })
-        .await;
+        let result = try_blocking(move || state.update_host(|host| host.pod_ranges = desired)).await;
         self.state.addresses.lock().set_ranges(ranges.clone());
         self.ranges.send_replace(ranges);
         result.map(drop).map_err(|error| Error::cannot("add the routes for the pod CIDRs", error))

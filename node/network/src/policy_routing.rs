@@ -11,7 +11,7 @@ use std::io;
 use rustix::io::Errno;
 
 use crate::family::{from_octets, octets};
-use crate::netlink::{Batch, Message, Socket, attribute, first_error, u32_at};
+use crate::netlink::{Batch, Message, Socket, attribute, u32_at};
 use crate::overlay::{NODE_MARK, NODE_TABLE};
 use crate::routing::{self, ACK, CREATE, ROUTE_PROTOCOL};
 use crate::{Config, IpFamily, Overlay, Problem, Range, in_range};
@@ -50,20 +50,20 @@ fn update(family: IpFamily, ranges: &[Range], node_rule: Option<Rule>) -> io::Re
     let rules = read(&socket, family)?;
     let mut desired: Vec<Rule> =
         ranges.iter().filter_map(|range| plan(&rules, *range).transpose()).collect::<Result<_, _>>()?;
-    let mut batch = Batch::default();
-    for rule in desired.iter().filter(|rule| !rules.contains(rule)) {
-        let ((network, length), priority) = (rule.to, rule.priority);
-        tracing::info!("adding a routing rule: ip rule add to {network}/{length} lookup main priority {priority}");
-        rule.write(&mut batch, libc::RTM_NEWRULE, CREATE);
-    }
-    if let Some(rule) = node_rule.filter(|rule| !rules.contains(rule)) {
-        rule.write(&mut batch, libc::RTM_NEWRULE, CREATE);
-    }
-    desired.extend(node_rule);
-    for rule in rules.iter().filter(|rule| rule.is_ours && !desired.contains(rule)) {
-        rule.write(&mut batch, libc::RTM_DELRULE, ACK);
-    }
-    first_error(socket.call(&batch)?, &[Errno::NOENT])
+    socket.apply(&[Errno::NOENT], |batch| {
+        for rule in desired.iter().filter(|rule| !rules.contains(rule)) {
+            let ((network, length), priority) = (rule.to, rule.priority);
+            tracing::info!("adding a routing rule: ip rule add to {network}/{length} lookup main priority {priority}");
+            rule.write(batch, libc::RTM_NEWRULE, CREATE);
+        }
+        if let Some(rule) = node_rule.filter(|rule| !rules.contains(rule)) {
+            rule.write(batch, libc::RTM_NEWRULE, CREATE);
+        }
+        desired.extend(node_rule);
+        for rule in rules.iter().filter(|rule| rule.is_ours && !desired.contains(rule)) {
+            rule.write(batch, libc::RTM_DELRULE, ACK);
+        }
+    })
 }
 
 /// The rule that a range needs, if any. `rules` is in the kernel's order.

@@ -16,18 +16,17 @@ use crate::{firewall, host, overlay, policy, policy_routing, probe};
 pub(crate) async fn run(state: &Arc<State>, enforcer: &Arc<policy::Enforcer>, informers: &Informers) -> io::Result<()> {
     // A write of the previous run would otherwise see the emptied cache, and remove the rules of all Services.
     drop(state.rule_sync.lock().await);
-    let cache = Arc::clone(&state.services);
     state.resolvers.suspend();
-    *cache.write() = ServiceCache::default();
+    *state.services.write() = ServiceCache::default();
     let table = ServiceProxy::new(&state.config)?;
     let port_id = table.port_id()?;
     tokio::select! {
-        result = services::run(state, informers, table, &cache) => result,
+        result = services::run(state, informers, table) => result,
         result = overlay::run(state, informers, port_id) => result,
         result = policy::run(state, enforcer, informers) => result,
         result = reconcile_links_and_routes(state) => result,
         result = firewall::run(&state.config, port_id, &state.firewall, &state.problems) => result,
-        result = probe::run(state, &cache) => result,
+        result = probe::run(state) => result,
     }
 }
 

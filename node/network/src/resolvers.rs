@@ -19,9 +19,9 @@ use tokio::sync::Notify;
 use crate::dns::{self, Client, Clients, EMBEDDED_DNS};
 use crate::family::{ipv4, single};
 use crate::links::{self, Namespace};
-use crate::netlink::{Batch, Socket, first_error};
+use crate::netlink::Socket;
+use crate::nftables::Transaction;
 use crate::nftables::expressions::REGISTER;
-use crate::nftables::{IP, NEW_TABLE, Transaction};
 use crate::problems::RETRY_DELAY;
 use crate::service_cache::ServiceCache;
 use crate::{Config, IpFamily, routing};
@@ -165,21 +165,20 @@ impl Resolvers {
 fn configure(netns: &Namespace, address: Ipv4Addr, own_addresses: &[Ipv4Addr]) -> io::Result<()> {
     let Some(netns) = netns.open_unchanged() else { return Ok(()) };
     let socket = links::in_namespace(&netns, Socket::route)?;
-    let mut batch = Batch::default();
-    routing::add_local_route(&mut batch, LOOPBACK_LINK, EMBEDDED_DNS, address);
-    for address in own_addresses {
-        routing::add_address(&mut batch, LOOPBACK_LINK, *address, libc::RT_SCOPE_HOST);
-    }
-    first_error(socket.call(&batch)?, &[])
+    socket.apply(&[], |batch| {
+        routing::add_local_route(batch, LOOPBACK_LINK, EMBEDDED_DNS, address);
+        for address in own_addresses {
+            routing::add_address(batch, LOOPBACK_LINK, *address, libc::RT_SCOPE_HOST);
+        }
+    })
 }
 
 /// Replaces a table. A namespace that is gone needs none.
 fn write_table(netns: &Namespace, name: &'static str, redirects: &Redirects) -> io::Result<()> {
     let Some(netns) = netns.open_unchanged() else { return Ok(()) };
-    let mut table = Transaction::new((IP, name));
-    table.delete();
+    let mut table = Transaction::deleting(IpFamily::V4, name);
     if !redirects.is_empty() {
-        table.push(NEW_TABLE, libc::NLM_F_CREATE, |_| {});
+        table.create();
         table.chain("output", "nat", libc::NF_INET_LOCAL_OUT, -110);
     }
     for (from, to) in redirects {

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use crate::family::{from_octets, octets};
+use crate::family::{from_octets, octets, single};
 use crate::netlink::{Attributes, Batch, Message, Socket, attribute, text, u16_at, u32_at};
 use crate::{IpFamily, Range};
 
@@ -27,6 +27,7 @@ pub(crate) struct Link {
     pub(crate) is_up: bool,
     /// Whether the kernel has seen its carrier, and passes packets.
     pub(crate) is_running: bool,
+    pub(crate) has_arp: bool,
     pub(crate) is_loopback: bool,
     /// Index of its bridge; 0 for none.
     pub(crate) master: u32,
@@ -101,35 +102,44 @@ pub(crate) fn link_header(index: u32, flags: i32) -> [u8; 16] {
     header
 }
 
-/// Creates a veth pair: `name` in the current namespace, `peer` in `netns`.
+/// Creates a veth pair: `name` in the current namespace, `peer` in `netns`. `both` adds attributes to each end.
 pub(crate) fn add_veth(
     batch: &mut Batch,
-    (name, mac): (&str, Mac),
+    (name, mac): (&str, Option<Mac>),
     (peer, peer_mac): (&str, Mac),
     netns: BorrowedFd<'_>,
+    both: impl Fn(&mut Attributes<'_>),
 ) {
     const PEER: u16 = 1; // VETH_INFO_PEER
-    batch.push(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), |a| {
-        a.text(libc::IFLA_IFNAME, name);
-        a.put(libc::IFLA_ADDRESS, &mac);
-        a.nest(libc::IFLA_LINKINFO, |a| {
-            a.put(libc::IFLA_INFO_KIND, b"veth");
-            a.nest(libc::IFLA_INFO_DATA, |a| {
-                a.nest_after(PEER, &link_header(0, 0), |a| {
-                    a.text(libc::IFLA_IFNAME, peer);
-                    a.put(libc::IFLA_ADDRESS, &peer_mac);
-                    a.number(libc::IFLA_NET_NS_FD, netns.as_raw_fd() as u32);
-                });
-            });
+    let own = |a: &mut Attributes<'_>| {
+        mac.iter().for_each(|mac| a.put(libc::IFLA_ADDRESS, mac));
+        both(a);
+    };
+    add_link(batch, name, "veth", own, |a| {
+        a.nest_after(PEER, &link_header(0, 0), |a| {
+            a.text(libc::IFLA_IFNAME, peer);
+            a.put(libc::IFLA_ADDRESS, &peer_mac);
+            a.number(libc::IFLA_NET_NS_FD, netns.as_raw_fd() as u32);
+            both(a);
         });
     });
 }
 
-/// Creates a link of a kind that needs no parameters, such as `dummy`.
-pub(crate) fn add_link(batch: &mut Batch, name: &str, kind: &str) {
+/// Creates a link. `link` adds its general attributes, and `data` those of its kind.
+pub(crate) fn add_link(
+    batch: &mut Batch,
+    name: &str,
+    kind: &str,
+    link: impl FnOnce(&mut Attributes<'_>),
+    data: impl FnOnce(&mut Attributes<'_>),
+) {
     batch.push(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), |a| {
         a.text(libc::IFLA_IFNAME, name);
-        a.nest(libc::IFLA_LINKINFO, |a| a.put(libc::IFLA_INFO_KIND, kind.as_bytes()));
+        link(a);
+        a.nest(libc::IFLA_LINKINFO, |a| {
+            a.put(libc::IFLA_INFO_KIND, kind.as_bytes());
+            a.nest(libc::IFLA_INFO_DATA, data);
+        });
     });
 }
 
@@ -177,7 +187,7 @@ pub(crate) fn delete_link(batch: &mut Batch, index: u32) {
 /// deprecated instead. It is usable at once: addresses are allocated, so duplicates need no detection.
 pub(crate) fn add_address(batch: &mut Batch, index: u32, address: impl Into<IpAddr>, scope: u8) {
     let address = address.into();
-    batch.push(libc::RTM_NEWADDR, REPLACE, &address_header(index, address, scope), |a| {
+    batch.push(libc::RTM_NEWADDR, REPLACE, &address_header(index, single(address), scope), |a| {
         a.put(libc::IFA_LOCAL, &octets(address));
         a.put(libc::IFA_ADDRESS, &octets(address));
         if address.is_ipv6() && scope == libc::RT_SCOPE_HOST {
@@ -189,28 +199,37 @@ pub(crate) fn add_address(batch: &mut Batch, index: u32, address: impl Into<IpAd
 
 /// Removes an address that [`add_address`] has added.
 pub(crate) fn delete_address(batch: &mut Batch, index: u32, address: IpAddr) {
-    batch
-        .push(libc::RTM_DELADDR, ACK, &address_header(index, address, 0), |a| a.put(libc::IFA_LOCAL, &octets(address)));
+    batch.push(libc::RTM_DELADDR, ACK, &address_header(index, single(address), 0), |a| {
+        a.put(libc::IFA_LOCAL, &octets(address));
+    });
 }
 
-fn address_header(index: u32, address: IpAddr, scope: u8) -> [u8; 8] {
+pub(crate) fn address_header(index: u32, (address, prefix): Range, scope: u8) -> [u8; 8] {
     let family = IpFamily::of(address);
     let [a, b, c, d] = index.to_ne_bytes();
-    [family as u8, family.bits(), family.select(0, libc::IFA_F_NODAD as u8), scope, a, b, c, d]
+    [family as u8, prefix, family.select(0, libc::IFA_F_NODAD as u8), scope, a, b, c, d]
 }
 
 /// Adds a permanent neighbour entry, so that no ARP request or solicitation is needed.
 pub(crate) fn add_neighbour(batch: &mut Batch, index: u32, address: IpAddr, mac: Mac) {
-    const DESTINATION: u16 = 1; // NDA_DST
-    const HARDWARE_ADDRESS: u16 = 2; // NDA_LLADDR
-    let mut header = [0; 12];
-    header[0] = IpFamily::of(address) as u8;
-    header[4..8].copy_from_slice(&index.to_ne_bytes());
-    header[8..10].copy_from_slice(&0x80u16.to_ne_bytes()); // NUD_PERMANENT
-    batch.push(libc::RTM_NEWNEIGH, REPLACE, &header, |a| {
-        a.put(DESTINATION, &octets(address));
-        a.put(HARDWARE_ADDRESS, &mac);
+    write_neighbour(batch, true, IpFamily::of(address) as i32, index, address, mac);
+}
+
+/// Adds or deletes a permanent neighbour entry, or with `AF_BRIDGE` one of the forwarding database.
+pub(crate) fn write_neighbour(batch: &mut Batch, add: bool, family: i32, link: u32, address: IpAddr, mac: Mac) {
+    let mut header = neighbour_header(family, link, if family == libc::AF_BRIDGE { libc::NTF_SELF } else { 0 });
+    header[8..10].copy_from_slice(&libc::NUD_PERMANENT.to_ne_bytes());
+    let (kind, flags) = if add { (libc::RTM_NEWNEIGH, REPLACE) } else { (libc::RTM_DELNEIGH, ACK) };
+    batch.push(kind, flags, &header, |a| {
+        a.put(libc::NDA_DST, &octets(address));
+        a.put(libc::NDA_LLADDR, &mac);
     });
+}
+
+/// Encodes the `ndmsg` header.
+pub(crate) fn neighbour_header(family: i32, link: u32, flags: u8) -> [u8; 12] {
+    let [a, b, c, d] = link.to_ne_bytes();
+    [family as u8, 0, 0, 0, a, b, c, d, 0, 0, flags, 0]
 }
 
 /// Next hop of a route.
@@ -287,20 +306,16 @@ pub(crate) fn delete_route(batch: &mut Batch, route: &Route) {
 
 /// Looks up a link by name.
 pub(crate) fn find_link(socket: &Socket, name: &str) -> io::Result<Option<Link>> {
-    let mut batch = Batch::default();
-    batch.push(libc::RTM_GETLINK, libc::NLM_F_REQUEST, &link_header(0, 0), |a| a.text(libc::IFLA_IFNAME, name));
-    get_link(socket, &batch)
+    get_link(socket, 0, |a| a.text(libc::IFLA_IFNAME, name))
 }
 
 /// Looks up a link by index.
 pub(crate) fn link_by_index(socket: &Socket, index: u32) -> io::Result<Option<Link>> {
-    let mut batch = Batch::default();
-    batch.push(libc::RTM_GETLINK, libc::NLM_F_REQUEST, &link_header(index, 0), |_| {});
-    get_link(socket, &batch)
+    get_link(socket, index, |_| {})
 }
 
-fn get_link(socket: &Socket, request: &Batch) -> io::Result<Option<Link>> {
-    match socket.get(request) {
+fn get_link(socket: &Socket, index: u32, fill: impl FnOnce(&mut Attributes<'_>)) -> io::Result<Option<Link>> {
+    match socket.get(libc::RTM_GETLINK, &link_header(index, 0), fill) {
         Ok(message) => Ok(Some(read_link(&message))),
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
         Err(error) => Err(error),
@@ -323,6 +338,8 @@ pub(crate) fn read_link(message: &Message) -> Link {
         alias: attribute(body, libc::IFLA_IFALIAS).map(text).unwrap_or_default(),
         is_up: u32_at(&message.body, 8) & libc::IFF_UP as u32 != 0,
         is_loopback: u32_at(&message.body, 8) & libc::IFF_LOOPBACK as u32 != 0,
+        has_arp: u16_at(&message.body, 2) == libc::ARPHRD_ETHER
+            && u32_at(&message.body, 8) & libc::IFF_NOARP as u32 == 0,
         is_running: u32_at(&message.body, 8) & libc::IFF_RUNNING as u32 != 0,
         master: number(libc::IFLA_MASTER).unwrap_or(0),
         mtu: number(libc::IFLA_MTU).unwrap_or(0),
@@ -335,11 +352,8 @@ pub(crate) fn read_link(message: &Message) -> Link {
 
 /// Returns the MAC address of the veth peer; `None` if its namespace is gone.
 pub(crate) fn peer_mac(socket: &Socket, link: &Link) -> Option<Mac> {
-    let ((namespace, index), mut batch) = (link.peer?, Batch::default());
-    batch.push(libc::RTM_GETLINK, libc::NLM_F_REQUEST, &link_header(index, 0), |a| {
-        a.number(libc::IFLA_TARGET_NETNSID, namespace);
-    });
-    attribute(socket.get(&batch).ok()?.body.get(16..)?, libc::IFLA_ADDRESS)?.try_into().ok()
+    let (namespace, index) = link.peer?;
+    get_link(socket, index, |a| a.number(libc::IFLA_TARGET_NETNSID, namespace)).ok()??.mac
 }
 
 /// Lists objects of some families. The header of each kind starts with the family.
@@ -384,12 +398,11 @@ pub(crate) fn find_route(socket: &Socket, from: Option<IpAddr>, to: IpAddr) -> O
     let family = IpFamily::of(to);
     let mut header = [family as u8, family.bits(), family.bits(), 0, 0, 0, 0, 0, 0, 0, 0, 0];
     header[8..].copy_from_slice(&FIB_MATCH.to_ne_bytes());
-    let mut batch = Batch::default();
-    batch.push(libc::RTM_GETROUTE, libc::NLM_F_REQUEST, &header, |a| {
+    let route = socket.get(libc::RTM_GETROUTE, &header, |a| {
         a.put(libc::RTA_DST, &octets(to));
         a.put(libc::RTA_SRC, &octets(from.unwrap_or(family.unspecified())));
     });
-    read_any_route(&socket.get(&batch).ok()?)
+    read_any_route(&route.ok()?)
 }
 
 /// Decodes a route message; `None` for other tables than the main one.

@@ -139,15 +139,13 @@ impl State {
 
     /// Repairs links and routes, and returns how many. Blocks.
     pub(crate) fn reconcile_host(&self) -> io::Result<usize> {
-        self.update_host(|_| true)
+        self.update_host(|_| {})
     }
 
-    /// Applies `update` to the desired state and, if it returns true, repairs links and routes.
-    pub(crate) fn update_host(&self, update: impl FnOnce(&mut host::Desired) -> bool) -> io::Result<usize> {
+    /// Applies `update` to the desired state, and repairs links and routes.
+    pub(crate) fn update_host(&self, update: impl FnOnce(&mut host::Desired)) -> io::Result<usize> {
         let mut desired = self.host.write();
-        if !update(&mut desired) {
-            return Ok(0);
-        }
+        update(&mut desired);
         let pass = || {
             io::Result::Ok(
                 host::reconcile(&self.config, &desired, |pod| self.addresses.lock().get(pod))? + self.reattach()?,

@@ -8,17 +8,15 @@ use std::net::Ipv6Addr;
 
 use rustix::io::Errno;
 
-use super::table::{ESTABLISHED_OR_RELATED, NAME};
+use super::table::NAME;
 use super::{Bridge, Endpoint};
 use crate::links::{disable_ipv6_autoconf, in_namespace};
 use crate::netlink::{Batch, Socket, first_error};
-use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
-use crate::nftables::{IP6, NEW_TABLE, Transaction};
+use crate::nftables::Transaction;
+use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, Verdict};
 use crate::routing::{self, CREATE, Mac};
-use crate::services::interface_name;
-use crate::{Range, ipv6};
+use crate::{IpFamily, Range, ipv6};
 
-pub(super) const TABLE: (u8, &str) = (IP6, NAME);
 const BRIDGE_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 const LINK_LOCAL_PREFIX: u8 = 64;
 
@@ -27,11 +25,11 @@ pub(super) fn configure_bridge(socket: &Socket, bridge: &Bridge, index: u32) -> 
     let Some((gateway, prefix)) = bridge.ipv6_gateway else { return Ok(()) };
     disable_ipv6_autoconf(socket, index)?;
     ipv6::enable(&bridge.name)?;
-    let mut batch = Batch::default();
-    add_address(&mut batch, index, gateway, prefix);
-    // Neighbour solicitations for forwarded packets need it.
-    add_address(&mut batch, index, BRIDGE_LINK_LOCAL, LINK_LOCAL_PREFIX);
-    first_error(socket.call(&batch)?, &[Errno::EXIST])
+    socket.apply(&[Errno::EXIST], |batch| {
+        add_address(batch, index, gateway, prefix);
+        // Neighbour solicitations for forwarded packets need it.
+        add_address(batch, index, BRIDGE_LINK_LOCAL, LINK_LOCAL_PREFIX);
+    })
 }
 
 /// Gives a container's interface its IPv6 addresses. `socket` is in the container's namespace.
@@ -57,17 +55,16 @@ pub(super) fn configure_endpoint(socket: &Socket, netns: &File, endpoint: &Endpo
 
 pub(super) fn remove_gateway(batch: &mut Batch, bridge: &Bridge, index: u32) {
     if let Some((gateway, prefix)) = bridge.ipv6_gateway {
-        let header = address_header(index, prefix);
+        let header = routing::address_header(index, (gateway.into(), prefix), libc::RT_SCOPE_UNIVERSE);
         batch.push(libc::RTM_DELADDR, routing::ACK, &header, |a| a.put(libc::IFA_LOCAL, &gateway.octets()));
     }
 }
 
 /// Replaces the table with the rules for these bridges, or deletes it if there are none.
 pub(super) fn write_table(socket: &Socket, bridges: &[Bridge], pods: Option<Range>) -> io::Result<()> {
-    let mut table = Transaction::new(TABLE);
-    table.delete();
+    let mut table = Transaction::deleting(IpFamily::V6, NAME);
     if !bridges.is_empty() {
-        table.push(NEW_TABLE, libc::NLM_F_CREATE, |_| {});
+        table.create();
         isolation(&mut table, bridges, pods);
         source_nat(&mut table, bridges);
     }
@@ -78,11 +75,8 @@ fn isolation(table: &mut Transaction, bridges: &[Bridge], pods: Option<Range>) {
     table.chain("forward", "filter", libc::NF_INET_FORWARD, 0);
     for bridge in bridges {
         let mut forward = |sides: &[Meta], verdict| {
-            table.rule("forward", |rule| {
-                for side in sides {
-                    is_bridge(rule, *side, bridge, true);
-                }
-                rule.verdict(verdict);
+            table.decide("forward", verdict, |rule| {
+                sides.iter().for_each(|side| rule.name_is(*side, &bridge.name, true));
             });
         };
         // Bridged packets pass here too if br_netfilter is loaded.
@@ -94,35 +88,19 @@ fn isolation(table: &mut Transaction, bridges: &[Bridge], pods: Option<Range>) {
             forward(&[Meta::OutputName], Verdict::Drop);
         }
     }
-    table.rule("forward", |rule| {
-        rule.has_state(ESTABLISHED_OR_RELATED);
-        rule.verdict(Verdict::Accept);
-    });
+    table.decide("forward", Verdict::Accept, |rule| rule.has_state(ESTABLISHED_OR_RELATED));
     for bridge in bridges {
-        table.rule("forward", |rule| {
-            is_bridge(rule, Meta::OutputName, bridge, true);
-            rule.verdict(Verdict::Drop);
-        });
+        table.decide("forward", Verdict::Drop, |rule| rule.name_is(Meta::OutputName, &bridge.name, true));
     }
     // As with IPv4, containers reach pods only through Services.
     let Some(pods) = pods else { return };
-    table.rule("forward", |rule| {
-        rule.has_dnat_status();
-        rule.verdict(Verdict::Accept);
-    });
+    table.decide("forward", Verdict::Accept, |rule| rule.has_dnat_status());
     for bridge in bridges {
-        table.rule("forward", |rule| {
-            is_bridge(rule, Meta::InputName, bridge, true);
+        table.decide("forward", Verdict::Drop, |rule| {
+            rule.name_is(Meta::InputName, &bridge.name, true);
             rule.destination_in(pods, true);
-            rule.verdict(Verdict::Drop);
         });
     }
-}
-
-/// Ends the rule unless the input or output interface is (or is not) a bridge.
-fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, bridge: &Bridge, is: bool) {
-    rule.meta(side, REGISTER);
-    rule.compare(REGISTER, is, &interface_name(&bridge.name));
 }
 
 fn source_nat(table: &mut Transaction, bridges: &[Bridge]) {
@@ -130,7 +108,7 @@ fn source_nat(table: &mut Transaction, bridges: &[Bridge]) {
     for bridge in bridges.iter().filter(|it| it.masquerade && !it.internal) {
         let Some((gateway, prefix)) = bridge.ipv6_gateway else { continue };
         table.rule("postrouting", |rule| {
-            is_bridge(rule, Meta::OutputName, bridge, false);
+            rule.name_is(Meta::OutputName, &bridge.name, false);
             rule.source_in((gateway.into(), prefix), true);
             rule.masquerade();
         });
@@ -139,13 +117,8 @@ fn source_nat(table: &mut Transaction, bridges: &[Bridge]) {
 
 /// Adds an address that is usable at once: addresses are allocated, so duplicates need no detection.
 fn add_address(batch: &mut Batch, index: u32, address: Ipv6Addr, prefix: u8) {
-    let header = address_header(index, prefix);
+    let header = routing::address_header(index, (address.into(), prefix), libc::RT_SCOPE_UNIVERSE);
     batch.push(libc::RTM_NEWADDR, CREATE, &header, |a| a.put(libc::IFA_LOCAL, &address.octets()));
-}
-
-fn address_header(index: u32, prefix: u8) -> [u8; 8] {
-    let [a, b, c, d] = index.to_ne_bytes();
-    [libc::AF_INET6 as u8, prefix, libc::IFA_F_NODAD as u8, libc::RT_SCOPE_UNIVERSE, a, b, c, d]
 }
 
 /// The link-local address with the modified EUI-64 of a MAC address.

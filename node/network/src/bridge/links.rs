@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use super::{Bridge, Desired, Endpoint, ipv6};
 use crate::links::{disable_ipv6_autoconf, hashed_name, in_namespace};
 use crate::netlink::{Attributes, Batch, Socket, first_error};
-use crate::routing::{self, ACK, CREATE, Link, Mac, REPLACE, Setting, link_header};
+use crate::routing::{self, ACK, Link, Mac, REPLACE, Setting, link_header};
 use crate::uplink::Uplink;
 use crate::{Config, IpFamily};
 
@@ -87,11 +87,11 @@ impl BridgeLink {
         let has_address = routing::addresses(socket, &[IpFamily::V4])?.contains(&(link.index, bridge.gateway.into()));
         if !link.is_up || !has_address || link.setting(Setting::Forwarding) != Some(true) {
             crate::ipv6::disable(&bridge.name);
-            let mut batch = Batch::default();
-            routing::configure(&mut batch, link.index, Setting::Forwarding, true);
-            address(&mut batch, libc::RTM_NEWADDR, link.index, bridge.gateway, bridge.subnet.1);
-            routing::bring_up(&mut batch, link.index);
-            first_error(socket.call(&batch)?, &[])?;
+            socket.apply(&[], |batch| {
+                routing::configure(batch, link.index, Setting::Forwarding, true);
+                address(batch, libc::RTM_NEWADDR, link.index, bridge.gateway, bridge.subnet.1);
+                routing::bring_up(batch, link.index);
+            })?;
         }
         ipv6::configure_bridge(socket, bridge, link.index)?;
         Ok(Self { bridge: bridge.clone(), index: link.index, mtu, serves_loopback: false })
@@ -99,32 +99,26 @@ impl BridgeLink {
 
     /// Removes the gateway addresses and with them the routes, which is much faster than deleting the link.
     pub(super) fn remove_address(&self) -> io::Result<()> {
-        let mut batch = Batch::default();
-        address(&mut batch, libc::RTM_DELADDR, self.index, self.bridge.gateway, self.bridge.subnet.1);
-        ipv6::remove_gateway(&mut batch, &self.bridge, self.index);
-        first_error(Socket::route()?.call(&batch)?, &[Errno::NODEV, Errno::ADDRNOTAVAIL])
+        Socket::route()?.apply(&[Errno::NODEV, Errno::ADDRNOTAVAIL], |batch| {
+            address(batch, libc::RTM_DELADDR, self.index, self.bridge.gateway, self.bridge.subnet.1);
+            ipv6::remove_gateway(batch, &self.bridge, self.index);
+        })
     }
 }
 
 fn create_bridge(socket: &Socket, bridge: &Bridge, mtu: u32) -> io::Result<Link> {
     const MULTICAST_SNOOPING: u16 = 23;
-    let ([a, b, c, d], mut batch) = (bridge.gateway.octets(), Batch::default());
-    batch.push(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), |attributes| {
-        attributes.text(libc::IFLA_IFNAME, &bridge.name);
+    let [a, b, c, d] = bridge.gateway.octets();
+    let general = |attributes: &mut Attributes<'_>| {
         // Without an address of its own, a bridge changes it with its ports.
         attributes.put(libc::IFLA_ADDRESS, &[0x02, 0x43, a, b, c, d]);
         attributes.number(libc::IFLA_MTU, mtu);
-        attributes.nest(libc::IFLA_LINKINFO, |info| {
-            info.put(libc::IFLA_INFO_KIND, b"bridge");
-            info.nest(libc::IFLA_INFO_DATA, |data| data.put(MULTICAST_SNOOPING, &[0]));
-        });
-    });
-    first_error(socket.call(&batch)?, &[])?;
+    };
+    let data = |data: &mut Attributes<'_>| data.put(MULTICAST_SNOOPING, &[0]);
+    socket.apply(&[], |batch| routing::add_link(batch, &bridge.name, "bridge", general, data))?;
     let link = find(socket, &bridge.name)?;
     if is_named(&bridge.name) {
-        let mut batch = Batch::default();
-        routing::set_alias(&mut batch, link.index, NAMED_BRIDGE_ALIAS);
-        first_error(socket.call(&batch)?, &[])?;
+        socket.apply(&[], |batch| routing::set_alias(batch, link.index, NAMED_BRIDGE_ALIAS))?;
     }
     Ok(link)
 }
@@ -137,50 +131,30 @@ pub(super) fn connect(
     netns: &File,
     default_route: bool,
 ) -> io::Result<()> {
-    let (name, mut batch) = (endpoint_name(&endpoint.id), Batch::default());
-    add_veth(&mut batch, &name, endpoint, bridge.mtu, netns.as_fd());
-    first_error(socket.call(&batch)?, &[])?;
+    let name = endpoint_name(&endpoint.id);
+    socket.apply(&[], |batch| {
+        routing::add_veth(batch, (&name, None), (&endpoint.interface, endpoint.mac), netns.as_fd(), |a| {
+            a.number(libc::IFLA_MTU, bridge.mtu);
+            // By default the kernel allocates a queue per CPU, and waits for a grace period to disable all but one.
+            a.number(libc::IFLA_NUM_TX_QUEUES, 1);
+            a.number(libc::IFLA_NUM_RX_QUEUES, 1);
+        });
+    })?;
     let configure = || {
         let index = find(socket, &name)?.index;
         disable_ipv6_autoconf(socket, index)?;
-        let mut batch = Batch::default();
-        routing::set_alias(&mut batch, index, &format!("{} {}", bridge.bridge.name, endpoint.id));
-        attach(&mut batch, &name, bridge);
-        first_error(socket.call(&batch)?, &[])?;
+        socket.apply(&[], |batch| {
+            routing::set_alias(batch, index, &format!("{} {}", bridge.bridge.name, endpoint.id));
+            attach(batch, &name, bridge);
+        })?;
         let inside = in_namespace(netns, Socket::route)?;
         let peer = configure_container_end(&inside, endpoint, default_route)?;
         wait_for_carrier(&[(socket, index), (socket, bridge.index), (&inside, peer)])?;
         ipv6::configure_endpoint(&inside, netns, endpoint, peer)?;
         // Sends a gratuitous ARP request: neighbours may know the address from an earlier container.
-        let mut batch = Batch::default();
-        set_mac(&mut batch, peer, endpoint.mac);
-        first_error(inside.call(&batch)?, &[])
+        inside.apply(&[], |batch| set_mac(batch, peer, endpoint.mac))
     };
     configure().inspect_err(|_| drop(delete(&name)))
-}
-
-fn add_veth(batch: &mut Batch, name: &str, endpoint: &Endpoint, mtu: u32, netns: BorrowedFd<'_>) {
-    const PEER: u16 = 1; // VETH_INFO_PEER
-    let common = |a: &mut Attributes<'_>, name: &str| {
-        a.text(libc::IFLA_IFNAME, name);
-        a.number(libc::IFLA_MTU, mtu);
-        // By default the kernel allocates a queue per CPU, and waits for a grace period to disable all but one.
-        a.number(libc::IFLA_NUM_TX_QUEUES, 1);
-        a.number(libc::IFLA_NUM_RX_QUEUES, 1);
-    };
-    batch.push(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), |a| {
-        common(a, name);
-        a.nest(libc::IFLA_LINKINFO, |a| {
-            a.put(libc::IFLA_INFO_KIND, b"veth");
-            a.nest(libc::IFLA_INFO_DATA, |a| {
-                a.nest_after(PEER, &link_header(0, 0), |a| {
-                    common(a, &endpoint.interface);
-                    a.put(libc::IFLA_ADDRESS, &endpoint.mac);
-                    a.number(libc::IFLA_NET_NS_FD, netns.as_raw_fd() as u32);
-                });
-            });
-        });
-    });
 }
 
 /// Makes a host end a port of its bridge, and brings it up.
@@ -232,34 +206,30 @@ fn wait_for_carrier(links: &[(&Socket, u32)]) -> io::Result<()> {
 }
 
 pub(super) fn set_default_route(netns: &File, gateway: IpAddr) -> io::Result<()> {
-    let mut batch = Batch::default();
-    routing::add_default_route(&mut batch, 0, gateway);
-    first_error(in_namespace(netns, Socket::route)?.call(&batch)?, &[])
+    in_namespace(netns, Socket::route)?.apply(&[], |batch| routing::add_default_route(batch, 0, gateway))
 }
 
 pub(super) fn enable_loopback(netns: &File) -> io::Result<()> {
-    let mut batch = Batch::default();
-    routing::bring_up(&mut batch, LOOPBACK_INDEX);
-    first_error(in_namespace(netns, Socket::route)?.call(&batch)?, &[])
+    in_namespace(netns, Socket::route)?.apply(&[], |batch| routing::bring_up(batch, LOOPBACK_INDEX))
 }
 
 /// Lets localhost, and the container itself, reach an endpoint through a published port.
 pub(super) fn prepare_for_ports(socket: &Socket, bridge: u32, endpoint_id: &str) -> io::Result<()> {
-    let mut batch = Batch::default();
-    routing::configure(&mut batch, bridge, Setting::RouteLocalnet, true);
-    configure_port(&mut batch, &endpoint_name(endpoint_id), |a| a.put(PORT_HAIRPIN, &[1]));
     // The link is missing if the container has just exited, and is no port if its bridge was deleted.
-    first_error(socket.call(&batch)?, &[Errno::NODEV, Errno::OPNOTSUPP])
+    socket.apply(&[Errno::NODEV, Errno::OPNOTSUPP], |batch| {
+        routing::configure(batch, bridge, Setting::RouteLocalnet, true);
+        configure_port(batch, &endpoint_name(endpoint_id), |a| a.put(PORT_HAIRPIN, &[1]));
+    })
 }
 
 /// Cuts an endpoint off from its bridge. Unlike taking the link down, this waits for no grace period.
 pub(super) fn disable_port(socket: &Socket, endpoint_id: &str) -> io::Result<()> {
-    let mut batch = Batch::default();
-    configure_port(&mut batch, &endpoint_name(endpoint_id), |a| {
-        a.put(PORT_STATE, &[0]);
-        a.put(PORT_FLUSH, &[]);
-    });
-    first_error(socket.call(&batch)?, &[Errno::NODEV, Errno::OPNOTSUPP, Errno::NETDOWN])
+    socket.apply(&[Errno::NODEV, Errno::OPNOTSUPP, Errno::NETDOWN], |batch| {
+        configure_port(batch, &endpoint_name(endpoint_id), |a| {
+            a.put(PORT_STATE, &[0]);
+            a.put(PORT_FLUSH, &[]);
+        });
+    })
 }
 
 /// Returns endpoints to their bridges, after a bridge was recreated or a link was changed.
@@ -280,9 +250,9 @@ pub(super) fn reattach(socket: &Socket, desired: &Desired) -> io::Result<()> {
 
 /// Deletes a link, if it exists.
 pub(super) fn delete(name: &str) -> io::Result<()> {
-    let mut batch = Batch::default();
-    batch.push(libc::RTM_DELLINK, ACK, &link_header(0, 0), |a| a.text(libc::IFLA_IFNAME, name));
-    first_error(Socket::route()?.call(&batch)?, &[Errno::NODEV])
+    Socket::route()?.apply(&[Errno::NODEV], |batch| {
+        batch.push(libc::RTM_DELLINK, ACK, &link_header(0, 0), |a| a.text(libc::IFLA_IFNAME, name));
+    })
 }
 
 /// Deletes a bridge if it exists, but no other link of that name.
@@ -317,8 +287,7 @@ fn set_mac(batch: &mut Batch, index: u32, mac: Mac) {
 
 /// Adds or deletes an address with its subnet.
 fn address(batch: &mut Batch, kind: u16, index: u32, address: Ipv4Addr, prefix: u8) {
-    let mut header = [libc::AF_INET as u8, prefix, 0, libc::RT_SCOPE_UNIVERSE, 0, 0, 0, 0];
-    header[4..8].copy_from_slice(&index.to_ne_bytes());
+    let header = routing::address_header(index, (address.into(), prefix), libc::RT_SCOPE_UNIVERSE);
     let broadcast = u32::from(address) | u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
     batch.push(kind, if kind == libc::RTM_NEWADDR { REPLACE } else { ACK }, &header, |a| {
         a.put(libc::IFA_LOCAL, &address.octets());

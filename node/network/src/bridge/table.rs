@@ -7,18 +7,13 @@ use std::net::SocketAddrV4;
 use super::links::BRIDGE_PREFIX;
 use super::{Bridge, Desired, Subnet, conntrack, ipv6};
 use crate::netlink::{Attributes, Message, Socket};
-use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
-use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, GET_TABLE, IP, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
-use crate::services::interface_name;
+use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, REGISTER, Rule, Verdict, interface_name};
+use crate::nftables::{self, DELETE_ELEMENT, Field, NEW_ELEMENT, Transaction};
 use crate::{IpFamily, Protocol, Range};
 
 pub(super) const NAME: &str = "corten-docker";
-const TABLE: (u8, &str) = (IP, NAME);
-pub(super) const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
 /// After the service rules, so that a published port 53 does not capture the cluster's DNS.
 const DNAT_PRIORITY: i32 = -98;
-/// An attribute's length has 16 bits.
-const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Set {
@@ -142,7 +137,7 @@ impl Table {
     pub(super) fn write_ipv6(&mut self, bridges: Vec<Bridge>) -> io::Result<()> {
         let is_current = match self.written_ipv6.take() {
             Some(old) => old == bridges,
-            None => bridges.is_empty() && !existing(&self.socket)?.contains(&ipv6::TABLE),
+            None => bridges.is_empty() && nftables::find_tables(&[IpFamily::V6], &[NAME])?.is_empty(),
         };
         if !is_current {
             ipv6::write_table(&self.socket, &bridges, self.pods.get(1).copied())?;
@@ -169,21 +164,15 @@ impl Table {
     }
 
     fn update(&self, old: &Contents, new: &Contents) -> io::Result<()> {
-        let mut table = Transaction::new(TABLE);
+        let mut table = Transaction::new(IpFamily::V4, NAME);
         elements(&mut table, DELETE_ELEMENT, old.0.difference(&new.0));
         elements(&mut table, NEW_ELEMENT, new.0.difference(&old.0));
         table.commit(&self.socket)
     }
 
-    /// Existing chains are reused, unless `replace` is set, because a packet in flight can miss both a deleted chain
-    /// and its replacement.
+    /// Writes the whole table. See [`Transaction::rewriting`] for `replace`.
     fn rewrite(&self, contents: &Contents, replace: bool) -> io::Result<()> {
-        let mut table = Transaction::new(TABLE);
-        if replace {
-            table.delete();
-        }
-        table.push(NEW_TABLE, libc::NLM_F_CREATE, |a| a.number_be(2, 0)); // no flags, such as dormant
-        table.push(DELETE_RULE, 0, |_| {});
+        let mut table = Transaction::rewriting(IpFamily::V4, NAME, replace);
         Set::ALL.into_iter().for_each(|set| empty_set(&mut table, set));
         elements(&mut table, NEW_ELEMENT, contents.0.iter());
         destination_nat(&mut table);
@@ -196,26 +185,21 @@ impl Table {
 fn destination_nat(table: &mut Transaction) {
     // Bridges with published ports have `route_localnet`. Replies pass: they get their loopback address later.
     table.chain("loopback-guard", "filter", libc::NF_INET_PRE_ROUTING, -300);
-    table.rule("loopback-guard", |rule| {
+    table.decide("loopback-guard", Verdict::Drop, |rule| {
         is_bridge(rule, Meta::InputName, true);
         rule.destination_in(IpFamily::V4.loopback(), true);
-        rule.verdict(Verdict::Drop);
     });
-    table.rule("loopback-guard", |rule| {
+    table.decide("loopback-guard", Verdict::Drop, |rule| {
         is_bridge(rule, Meta::InputName, true);
         rule.source_in(IpFamily::V4.loopback(), true);
-        rule.verdict(Verdict::Drop);
     });
     table.chain("prerouting", "nat", libc::NF_INET_PRE_ROUTING, DNAT_PRIORITY);
     table.chain("output", "nat", libc::NF_INET_LOCAL_OUT, DNAT_PRIORITY);
     // DNAT comes before routing, which would discard such a packet from another machine.
-    table.rule("prerouting", |rule| {
-        rule.destination_in(IpFamily::V4.loopback(), true);
-        rule.verdict(Verdict::Return);
-    });
+    table.decide("prerouting", Verdict::Return, |rule| rule.destination_in(IpFamily::V4.loopback(), true));
     for (chain, any_address) in [("prerouting", false), ("prerouting", true), ("output", false), ("output", true)] {
         table.rule(chain, |rule| {
-            rule.destination_is_local();
+            rule.destination_is_local(true);
             rule.destination_address(REGISTER);
             if any_address {
                 rule.mask(REGISTER, 0);
@@ -254,36 +238,29 @@ fn source_nat(table: &mut Transaction) {
 fn isolation(table: &mut Transaction, pods: Range) {
     // The overlay recognizes forged packets of containers by the name of their link, which a named bridge lacks.
     table.chain("input", "filter", libc::NF_INET_LOCAL_IN, 0);
-    table.rule("input", |rule| {
+    table.decide("input", Verdict::Drop, |rule| {
         is_bridge(rule, Meta::InputName, true);
         rule.compare(REGISTER, false, BRIDGE_PREFIX.as_bytes());
         rule.source_address(REGISTER);
         rule.not_in_set(Set::Subnets.name(), REGISTER);
-        rule.verdict(Verdict::Drop);
     });
     table.chain("forward", "filter", libc::NF_INET_FORWARD, 0);
-    let mut forward = |verdict, matches: &dyn Fn(&mut Rule<'_, '_>)| {
-        table.rule("forward", |rule| {
-            matches(rule);
-            rule.verdict(verdict);
-        });
-    };
     // Bridged packets pass here too if br_netfilter is loaded. A name fills four registers.
-    forward(Verdict::Accept, &|rule| {
+    table.decide("forward", Verdict::Accept, |rule| {
         rule.meta(Meta::InputName, REGISTER);
         rule.meta(Meta::OutputName, REGISTER + 4);
         rule.in_set(Set::Local.name(), REGISTER);
     });
     for side in [Meta::InputName, Meta::OutputName] {
-        forward(Verdict::Drop, &|rule| {
+        table.decide("forward", Verdict::Drop, |rule| {
             rule.meta(side, REGISTER);
             rule.in_set(Set::Internal.name(), REGISTER);
         });
     }
-    forward(Verdict::Accept, &|rule| rule.has_state(ESTABLISHED_OR_RELATED));
-    forward(Verdict::Accept, &|rule| rule.has_dnat_status());
-    forward(Verdict::Drop, &|rule| is_bridge(rule, Meta::OutputName, true));
-    forward(Verdict::Drop, &|rule| {
+    table.decide("forward", Verdict::Accept, |rule| rule.has_state(ESTABLISHED_OR_RELATED));
+    table.decide("forward", Verdict::Accept, |rule| rule.has_dnat_status());
+    table.decide("forward", Verdict::Drop, |rule| is_bridge(rule, Meta::OutputName, true));
+    table.decide("forward", Verdict::Drop, |rule| {
         is_bridge(rule, Meta::InputName, true);
         rule.destination_in(pods, true);
     });
@@ -301,43 +278,20 @@ fn is_bridge(rule: &mut Rule<'_, '_>, side: Meta, is: bool) {
 
 /// Creates a set if it is missing, and deletes its elements.
 fn empty_set(table: &mut Transaction, set: Set) {
-    // Data types, as numbered by `nft`.
-    const ADDRESS: u32 = 7;
-    const PROTOCOL: u32 = 12;
-    const PORT: u32 = 13;
-    const INTERFACE: u32 = 41;
-    let (flags, key, length) = match set {
-        Set::Local => (0, INTERFACE << 6 | INTERFACE, 32),
-        Set::Bridges | Set::Internal => (0, INTERFACE, 16),
-        Set::Subnets | Set::Masqueraded => (libc::NFT_SET_INTERVAL, ADDRESS, 4),
-        Set::Ports => (libc::NFT_SET_MAP, (ADDRESS << 6 | PROTOCOL) << 6 | PORT, 12),
-    };
-    table.push(NEW_SET, libc::NLM_F_CREATE, |a| {
-        a.text(2, set.name());
-        a.number_be(3, flags as u32);
-        a.number_be(4, key);
-        a.number_be(5, length);
-        a.number_be(10, set as u32 + 1); // ID within the transaction
-        if set == Set::Ports {
-            a.number_be(6, ADDRESS << 6 | PORT);
-            a.number_be(7, 8);
-        }
-        if key == INTERFACE {
-            // User data that tells `nft` that the key is in host byte order.
-            a.put(13, &[&[0, 4][..], &1_u32.to_ne_bytes()].concat());
-        }
-    });
-    table.push(DELETE_ELEMENT, 0, |a| a.text(2, set.name()));
+    use Field::{Address, Interface, Port};
+    match set {
+        Set::Local => table.set(set.name(), 0, &[Interface, Interface], &[]),
+        Set::Bridges | Set::Internal => table.set(set.name(), 0, &[Interface], &[]),
+        Set::Subnets | Set::Masqueraded => table.set(set.name(), libc::NFT_SET_INTERVAL, &[Address], &[]),
+        Set::Ports => table.set(set.name(), 0, &[Address, Field::Protocol, Port], &[Address, Port]),
+    }
+    table.empty_set(set.name());
 }
 
 /// Adds or deletes elements, which are sorted by set.
 fn elements<'a>(table: &mut Transaction, kind: u16, all: impl Iterator<Item = &'a (Set, Element)>) {
-    let (all, is_new) = (Vec::from_iter(all), kind == NEW_ELEMENT);
-    for chunk in all.chunk_by(|a, b| a.0 == b.0).flat_map(|set| set.chunks(MAX_ELEMENTS_PER_MESSAGE)) {
-        table.push(kind, if is_new { libc::NLM_F_CREATE } else { 0 }, |a| {
-            a.text(2, chunk[0].0.name());
-            a.nest(3, |a| chunk.iter().for_each(|(_, element)| put_element(a, element, is_new)));
-        });
+    for set in Vec::from_iter(all).chunk_by(|a, b| a.0 == b.0) {
+        table.elements(kind, set[0].0.name(), set, |list, (_, it)| put_element(list, it, kind == NEW_ELEMENT));
     }
 }
 
@@ -372,24 +326,10 @@ fn put_element(list: &mut Attributes<'_>, element: &Element, with_value: bool) {
 
 /// Whether an nftables message concerns the IPv4 or the IPv6 table.
 pub(super) fn is_about_table(message: &Message) -> bool {
-    table_of(message).is_some()
-}
-
-fn table_of(message: &Message) -> Option<(u8, &'static str)> {
-    let (family, name) = nftables::table_of(message);
-    [TABLE, ipv6::TABLE].into_iter().find(|table| table.0 == family && table.1 == name)
-}
-
-fn existing(socket: &Socket) -> io::Result<Vec<(u8, &'static str)>> {
-    Ok(socket.list(GET_TABLE, &[0; 4])?.iter().filter_map(table_of).collect())
+    nftables::is_about(message, &[NAME])
 }
 
 /// Removes the tables that exist.
 pub(super) fn remove() -> io::Result<()> {
-    let socket = Socket::netfilter()?;
-    existing(&socket)?.into_iter().try_for_each(|name| {
-        let mut table = Transaction::new(name);
-        table.delete();
-        table.commit(&socket)
-    })
+    nftables::delete_tables(&[IpFamily::V4, IpFamily::V6], &[NAME])
 }

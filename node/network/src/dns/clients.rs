@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use corten_base::if_found;
 use serde::{Deserialize, Serialize};
 
 use crate::links::Namespace;
@@ -50,14 +51,10 @@ impl Clients {
     }
 
     pub(crate) fn remove(&self, address: Ipv4Addr) -> io::Result<()> {
-        ignore_missing(fs::remove_file(self.0.join(address.to_string())))
+        if_found(fs::remove_file(self.0.join(address.to_string()))).map(drop)
     }
 
     pub(super) fn remove_all(&self) -> io::Result<()> {
-        ignore_missing(fs::remove_dir_all(&self.0))
+        if_found(fs::remove_dir_all(&self.0)).map(drop)
     }
-}
-
-pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

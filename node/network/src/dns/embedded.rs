@@ -20,11 +20,12 @@ use super::encode::fit;
 use super::forward::{Forwarder, Upstreams};
 use super::handler::{absolute, empty_response, fit_forwarded, normalize, parse, shuffle, size_limit};
 use super::server::{self, Respond};
+use crate::IpFamily;
 use crate::family::single;
 use crate::links::in_namespace;
 use crate::netlink::Socket;
-use crate::nftables::expressions::{Meta, REGISTER, Rule};
-use crate::nftables::{IP, NEW_TABLE, Transaction};
+use crate::nftables::Transaction;
+use crate::nftables::expressions::{REGISTER, Rule};
 
 /// The address of the server in a container.
 pub const EMBEDDED_DNS: Ipv4Addr = corten_api::networks::RESOLVER_ADDRESS;
@@ -87,16 +88,14 @@ impl EmbeddedDns {
 fn redirect(socket: &Socket, udp_port: u16, tcp_port: u16) -> io::Result<()> {
     const SOURCE_PORT: u32 = 0;
     const DESTINATION_PORT: u32 = 2;
-    let mut table = Transaction::new((IP, "corten-dns"));
-    table.delete();
-    table.push(NEW_TABLE, libc::NLM_F_CREATE, |_| {});
+    let mut table = Transaction::deleting(IpFamily::V4, "corten-dns");
+    table.create();
     table.chain("queries", "filter", libc::NF_INET_LOCAL_IN, 400);
     table.chain("responses", "filter", libc::NF_INET_LOCAL_OUT, -390);
-    for (protocol, port, checksum) in [(libc::IPPROTO_UDP, udp_port, 6), (libc::IPPROTO_TCP, tcp_port, 16)] {
+    for (protocol, port, checksum) in [(crate::Protocol::Udp, udp_port, 6), (crate::Protocol::Tcp, tcp_port, 16)] {
         let rewrite = |rule: &mut Rule<'_, '_>, offset, from: u16, to: u16| {
             let header = libc::NFT_PAYLOAD_TRANSPORT_HEADER as u32;
-            rule.meta(Meta::Protocol, REGISTER);
-            rule.compare(REGISTER, true, &[protocol as u8]);
+            rule.protocol_is(protocol);
             rule.payload(header, offset, 2, REGISTER);
             rule.compare(REGISTER, true, &from.to_be_bytes());
             rule.expression("immediate", |a| {

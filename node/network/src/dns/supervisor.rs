@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use corten_base::if_found;
 use corten_client::Key;
 use corten_supervisor::{Launch, Process};
 use parking_lot::{Mutex, RwLock};
@@ -15,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::DNS_PROGRAM;
-use super::clients::{Clients, ignore_missing};
+use super::clients::Clients;
 use super::protocol::{PORTS, READY, Setup, Sockets, Update, close, fetch_sockets, lock_file};
 use super::records::Zone;
 use crate::Config;
@@ -54,7 +55,7 @@ pub(crate) async fn stop(control_socket: &Path) -> io::Result<()> {
     Clients::beside(control_socket).remove_all()?;
     [control_socket, &lock_file(control_socket)]
         .into_iter()
-        .try_for_each(|file| ignore_missing(std::fs::remove_file(file)))
+        .try_for_each(|file| if_found(std::fs::remove_file(file)).map(drop))
 }
 
 pub(crate) struct Supervisor<'a> {

@@ -196,7 +196,7 @@ impl Selector {
     fn parse(word: &str) -> Option<Self> {
         let (address, suffix) = word.split_once('/')?;
         let Ok(address) = address.parse::<SocketAddr>() else { return parse_range(word).map(Self::Pods) };
-        let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| protocol_name(*it) == suffix)?;
+        let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| it.name() == suffix)?;
         Some(Self::Node(NodePort { address: address.ip(), protocol, port: address.port() }))
     }
 }
@@ -229,7 +229,7 @@ impl Accept {
             Selector::Links => format!("corten: {label}"),
             Selector::Pods((network, length)) => format!("corten: {label} {network}/{length}"),
             Selector::Node(NodePort { address, protocol, port }) => {
-                format!("corten: {label} {}/{}", SocketAddr::new(address, port), protocol_name(protocol))
+                format!("corten: {label} {}/{}", SocketAddr::new(address, port), protocol.name())
             }
         }
     }
@@ -248,7 +248,7 @@ impl Accept {
             (Some((network, length)), Side::Destination) => format!("-d {network}/{length}"),
         });
         let details = match (self.selector, self.connections) {
-            (Selector::Node(node), _) => format!(" -p {} --dport {}", protocol_name(node.protocol), node.port),
+            (Selector::Node(node), _) => format!(" -p {} --dport {}", node.protocol.name(), node.port),
             (_, Connections::All) => String::new(),
             (_, Connections::Established) => " -m conntrack --ctstate RELATED,ESTABLISHED".to_owned(),
             (_, Connections::Redirected) => " -m conntrack --ctstate DNAT".to_owned(),
@@ -269,20 +269,11 @@ impl Accept {
             }
         });
         let details = match (self.selector, self.connections) {
-            (Selector::Node(node), _) => format!(" {} dport {}", protocol_name(node.protocol), node.port),
+            (Selector::Node(node), _) => format!(" {} dport {}", node.protocol.name(), node.port),
             (_, Connections::All) => String::new(),
             (_, Connections::Established) => " ct state established,related".to_owned(),
             (_, Connections::Redirected) => " ct status dnat".to_owned(),
         };
         format!("{}{details} accept", ends.collect::<Vec<_>>().join(" "))
-    }
-}
-
-/// The name of a protocol in firewall rules.
-pub(super) fn protocol_name(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
     }
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::accept::{NodePort, PeerAccess, protocol_name};
+use super::accept::{NodePort, PeerAccess};
 use super::model::Chains;
 use super::program;
 use crate::family::{cidr, parse_range};
@@ -113,11 +113,7 @@ impl Zone {
         } else if self.is_active {
             rules.extend(peers.inbound.iter().map(|NodePort { address, protocol, port }| {
                 let prefix = if address.is_unspecified() { "/0" } else { "" };
-                format!(
-                    r#"{}{prefix}" port port="{port}" protocol="{}" accept"#,
-                    start(*address),
-                    protocol_name(*protocol)
-                )
+                format!(r#"{}{prefix}" port port="{port}" protocol="{}" accept"#, start(*address), protocol.name())
             }));
         }
         let calls = [

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::accept::{Accept, Connections, NodePort, Selector, protocol_name};
+use super::accept::{Accept, Connections, NodePort, Selector};
 use super::model::{Action, Chain, Chains, Condition, DNAT, ESTABLISHED, Hook, RELATED, Rule, Side};
 use super::{Backend, Table, xtables};
 use crate::IpFamily;
@@ -110,13 +110,11 @@ fn write_rule(rule: &mut expressions::Rule<'_, '_>, accept: &Accept, table: &Tab
         }
     }
     if let Selector::Node(NodePort { protocol, port, .. }) = accept.selector {
-        rule.meta(Meta::Protocol, REGISTER);
-        rule.compare(REGISTER, true, &[protocol as u8]);
+        rule.protocol_is(protocol);
         if backend == Backend::IptablesNft {
-            rule.xtables_match(protocol_name(protocol), 0, &xtables::destination_port(port));
+            rule.xtables_match(protocol.name(), 0, &xtables::destination_port(port));
         } else {
-            rule.destination_port(REGISTER);
-            rule.compare(REGISTER, true, &port.to_be_bytes());
+            rule.destination_port_is(port);
         }
     }
     let states = if accept.connections == Connections::Redirected { DNAT } else { ESTABLISHED | RELATED };

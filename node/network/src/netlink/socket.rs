@@ -92,6 +92,13 @@ impl Socket {
         Ok(results)
     }
 
+    /// Sends the messages that `fill` adds, and returns the first error that is not in `ignored`.
+    pub(crate) fn apply(&self, ignored: &[Errno], fill: impl FnOnce(&mut Batch)) -> io::Result<()> {
+        let mut batch = Batch::default();
+        fill(&mut batch);
+        first_error(self.call(&batch)?, ignored)
+    }
+
     /// Sends a transaction in which only one message requests an acknowledgement.
     pub(crate) fn commit(&self, batch: &Batch) -> io::Result<()> {
         self.send(batch)?;
@@ -146,8 +153,10 @@ impl Socket {
     }
 
     /// Sends a request that has a single response.
-    pub(crate) fn get(&self, batch: &Batch) -> io::Result<Message> {
-        self.send(batch)?;
+    pub(crate) fn get(&self, kind: u16, header: &[u8], fill: impl FnOnce(&mut Attributes<'_>)) -> io::Result<Message> {
+        let mut batch = Batch::default();
+        batch.push(kind, libc::NLM_F_REQUEST, header, fill);
+        self.send(&batch)?;
         let message = self.receive()?.into_iter().next().ok_or(io::ErrorKind::UnexpectedEof)?;
         if i32::from(message.kind) == libc::NLMSG_ERROR {
             ack_result(&message)?;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use crate::family::{first_address, octets};
 use crate::netlink::Attributes;
-use crate::{IpFamily, Range};
+use crate::{IpFamily, Protocol, Range};
 
 /// The first 32-bit register (`NFT_REG32_00`); the others are consecutive.
 pub(crate) const REGISTER: u32 = 8;
@@ -103,9 +103,17 @@ impl Rule<'_, '_> {
     }
 
     /// Ends the rule unless the packet has this protocol and destination port.
-    pub(crate) fn port_is(&mut self, protocol: crate::Protocol, port: u16) {
+    pub(crate) fn port_is(&mut self, protocol: Protocol, port: u16) {
+        self.protocol_is(protocol);
+        self.destination_port_is(port);
+    }
+
+    pub(crate) fn protocol_is(&mut self, protocol: Protocol) {
         self.meta(Meta::Protocol, REGISTER);
         self.compare(REGISTER, true, &[protocol as u8]);
+    }
+
+    pub(crate) fn destination_port_is(&mut self, port: u16) {
         self.destination_port(REGISTER);
         self.compare(REGISTER, true, &port.to_be_bytes());
     }
@@ -133,15 +141,6 @@ impl Rule<'_, '_> {
             a.number_be(2, modulus);
             a.number_be(3, 1); // random, not round-robin: services that are called alternately would always get the same slot
             a.number_be(4, 0);
-        });
-    }
-
-    /// Loads the FIB address type (such as local) of the source or destination.
-    pub(crate) fn fib_address_type(&mut self, flag: u32, to: u32) {
-        self.expression("fib", |a| {
-            a.number_be(1, to);
-            a.number_be(2, 3); // NFT_FIB_RESULT_ADDRTYPE
-            a.number_be(3, flag);
         });
     }
 
@@ -246,22 +245,27 @@ impl Rule<'_, '_> {
 
     /// Applies DNAT to the address and port in two registers.
     pub(crate) fn dnat(&mut self, address: u32, port: u32) {
-        let family = self.1;
-        self.expression("nat", |a| {
-            a.number_be(1, 1);
-            a.number_be(2, family as u32);
-            a.number_be(3, address);
-            a.number_be(5, port);
-        });
+        self.nat(libc::NFT_NAT_DNAT, address, Some(port));
     }
 
     /// Changes the connection's destination address, and keeps its port.
     pub(crate) fn dnat_address(&mut self, address: u32) {
+        self.nat(libc::NFT_NAT_DNAT, address, None);
+    }
+
+    /// Changes the connection's source address.
+    pub(crate) fn snat(&mut self, address: IpAddr) {
+        self.load_address(address);
+        self.nat(libc::NFT_NAT_SNAT, REGISTER, None);
+    }
+
+    fn nat(&mut self, kind: i32, address: u32, port: Option<u32>) {
         let family = self.1;
         self.expression("nat", |a| {
-            a.number_be(1, 1);
+            a.number_be(1, kind as u32);
             a.number_be(2, family as u32);
             a.number_be(3, address);
+            port.into_iter().for_each(|port| a.number_be(5, port));
         });
     }
 
@@ -280,8 +284,7 @@ impl Rule<'_, '_> {
 
     /// Rejects a TCP packet with a reset. Ends the rule for other protocols.
     pub(crate) fn reject_with_tcp_reset(&mut self) {
-        self.meta(Meta::Protocol, REGISTER);
-        self.compare(REGISTER, true, &[libc::IPPROTO_TCP as u8]);
+        self.protocol_is(Protocol::Tcp);
         self.reject(1, 0);
     }
 
@@ -328,46 +331,41 @@ impl Rule<'_, '_> {
         self.compare(REGISTER, inside, &octets(first_address(range)));
     }
 
-    /// Ends the rule unless the destination is an address of this node.
-    pub(crate) fn destination_is_local(&mut self) {
-        self.fib_address_type(2, REGISTER);
-        self.compare(REGISTER, true, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
+    /// Ends the rule unless the destination is (or is not) an address of this node.
+    pub(crate) fn destination_is_local(&mut self, local: bool) {
+        self.is_local(2, local);
     }
 
-    /// Ends the rule if the destination is an address of this node.
-    pub(crate) fn destination_is_not_local(&mut self) {
-        self.fib_address_type(2, REGISTER);
-        self.compare(REGISTER, false, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
+    /// Ends the rule unless the source is (or is not) an address of this node.
+    pub(crate) fn source_is_local(&mut self, local: bool) {
+        self.is_local(1, local);
     }
 
-    /// Ends the rule unless the source is an address of this node.
-    pub(crate) fn source_is_local(&mut self) {
-        self.fib_address_type(1, REGISTER);
-        self.compare(REGISTER, true, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
+    fn is_local(&mut self, side: u32, local: bool) {
+        self.fib(3, side); // NFT_FIB_RESULT_ADDRTYPE
+        self.compare(REGISTER, local, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
     }
 
-    /// Ends the rule if the source is an address of this node.
-    pub(crate) fn source_is_not_local(&mut self) {
-        self.fib_address_type(1, REGISTER);
-        self.compare(REGISTER, false, &u32::from(libc::RTN_LOCAL).to_ne_bytes());
+    /// Loads a result of a route lookup.
+    fn fib(&mut self, result: u32, flags: u32) {
+        self.expression("fib", |a| {
+            a.number_be(1, REGISTER);
+            a.number_be(2, result);
+            a.number_be(3, flags);
+        });
     }
 
     /// Ends the rule if the route to the source address leads through the input interface.
     pub(crate) fn fails_reverse_path_check(&mut self) {
-        self.expression("fib", |a| {
-            a.number_be(1, REGISTER);
-            a.number_be(2, 1); // NFT_FIB_RESULT_OIF
-            a.number_be(3, 1 | 8); // NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF
-        });
+        self.fib(1, 1 | 8); // NFT_FIB_RESULT_OIF, NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF
         self.compare(REGISTER, true, &[0; 4]);
     }
 
     /// Ends the rule unless the connection had this destination before DNAT.
-    pub(crate) fn original_destination_is(&mut self, address: IpAddr, protocol: u8, port: u16) {
+    pub(crate) fn original_destination_is(&mut self, address: IpAddr, protocol: Protocol, port: u16) {
         self.original_destination();
         self.compare(REGISTER, true, &octets(address));
-        self.meta(Meta::Protocol, REGISTER); // `nft` infers the type of the port from it
-        self.compare(REGISTER, true, &[protocol]);
+        self.protocol_is(protocol); // `nft` infers the type of the port from it
         self.conntrack_original(libc::NFT_CT_PROTO_DST, REGISTER);
         self.compare(REGISTER, true, &port.to_be_bytes());
     }
@@ -391,17 +389,6 @@ impl Rule<'_, '_> {
         });
     }
 
-    /// Clears the bits of a loaded port that are not in `bits`.
-    pub(crate) fn mask_port(&mut self, register: u32, bits: u16) {
-        self.expression("bitwise", |a| {
-            a.number_be(1, register);
-            a.number_be(2, register);
-            a.number_be(3, 2);
-            a.nest(4, |a| a.put(VALUE, &bits.to_be_bytes()));
-            a.nest(5, |a| a.put(VALUE, &[0; 2]));
-        });
-    }
-
     /// Ends the rule unless DNAT was applied to the connection.
     pub(crate) fn has_dnat_status(&mut self) {
         self.conntrack_has(libc::NFT_CT_STATUS, STATUS_DNAT);
@@ -416,6 +403,12 @@ impl Rule<'_, '_> {
     pub(crate) fn is_pod_link(&mut self, name: Meta) {
         self.meta(name, REGISTER);
         self.compare(REGISTER, true, crate::links::PREFIX.as_bytes());
+    }
+
+    /// Ends the rule unless the name or kind of the input or output interface is (or is not) `name`.
+    pub(crate) fn name_is(&mut self, key: Meta, name: &str, equal: bool) {
+        self.meta(key, REGISTER);
+        self.compare(REGISTER, equal, &interface_name(name));
     }
 
     /// Ends the rule unless an iptables extension matches.
@@ -446,4 +439,9 @@ impl Rule<'_, '_> {
         self.bitwise(register, &(!bit).to_ne_bytes(), &flip.to_ne_bytes());
         self.set_mark(register);
     }
+}
+
+/// Pads an interface name or kind to the length that the kernel compares.
+pub(crate) fn interface_name(name: &str) -> [u8; libc::IFNAMSIZ] {
+    std::array::from_fn(|index| name.as_bytes().get(index).copied().unwrap_or(0))
 }

@@ -2,12 +2,13 @@
 //!
 //! Numbers are those of linux/netfilter/nf_tables.h.
 
+pub(crate) mod conntrack;
 pub(crate) mod expressions;
 mod transaction;
 
 use std::io;
 
-pub(crate) use self::transaction::Transaction;
+pub(crate) use self::transaction::{CONCATENATED, Transaction};
 use crate::IpFamily;
 use crate::netlink::{Attributes, Batch, Message, Socket, attribute, text};
 
@@ -80,19 +81,16 @@ pub(crate) fn is_about(message: &Message, names: &[&str]) -> bool {
 }
 
 /// Lists those of these tables that exist.
-pub(crate) fn find_tables(families: &[IpFamily], names: &[&'static str]) -> io::Result<Vec<(u8, &'static str)>> {
+pub(crate) fn find_tables(families: &[IpFamily], names: &[&'static str]) -> io::Result<Vec<(IpFamily, &'static str)>> {
     let existing: Vec<_> = Socket::netfilter()?.list(GET_TABLE, &[0; 4])?.iter().map(table_of).collect();
-    let all = families.iter().flat_map(|family| names.iter().map(|name| (*family as u8, *name)));
-    Ok(all.filter(|(family, name)| existing.contains(&(*family, (*name).to_owned()))).collect())
+    let all = families.iter().flat_map(|family| names.iter().map(|name| (*family, *name)));
+    Ok(all.filter(|(family, name)| existing.contains(&(*family as u8, (*name).to_owned()))).collect())
 }
 
 /// Deletes tables. If none exists, there is no transaction, which would take milliseconds and notify other loops.
 pub(crate) fn delete_tables(families: &[IpFamily], names: &[&'static str]) -> io::Result<()> {
-    find_tables(families, names)?.into_iter().try_for_each(|table| {
-        let mut transaction = Transaction::new(table);
-        transaction.delete();
-        transaction.commit(&Socket::netfilter()?)
-    })
+    let mut tables = find_tables(families, names)?.into_iter();
+    tables.try_for_each(|(family, name)| Transaction::deleting(family, name).commit(&Socket::netfilter()?))
 }
 
 /// The type of a field in a set's keys or values.
@@ -102,26 +100,31 @@ pub(crate) enum Field {
     Protocol,
     Port,
     Number,
+    Interface,
+    Verdict,
 }
 
 impl Field {
     /// Its length in bytes, before padding to four.
-    pub(crate) fn length(self, family: IpFamily) -> u32 {
+    fn length(self, family: IpFamily) -> u32 {
         match self {
             Self::Address => family.bytes(),
             Self::Protocol => 1,
             Self::Port => 2,
-            Self::Number => 4,
+            Self::Number | Self::Verdict => 4,
+            Self::Interface => 16,
         }
     }
 
     /// Returns the type of a concatenation, as numbered by `nft`, and its length.
-    pub(crate) fn concatenate(fields: &[Self], family: IpFamily) -> (u32, u32) {
+    fn concatenate(fields: &[Self], family: IpFamily) -> (u32, u32) {
         let number = |field: &Self| match field {
             Self::Address => family.select(7, 8),
             Self::Protocol => 12,
             Self::Port => 13,
             Self::Number => 19,
+            Self::Interface => 41,
+            Self::Verdict => libc::NFT_DATA_VERDICT,
         };
         let length = fields.iter().map(|field| field.length(family).next_multiple_of(4)).sum();
         (fields.iter().fold(0, |all, field| all << 6 | number(field)), length)

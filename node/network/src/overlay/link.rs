@@ -10,8 +10,8 @@ use super::nodes::Peer;
 use super::plan::{Mesh, gateway, ipv4_gateway};
 use super::wireguard::{self, Backend};
 use crate::family::octets;
-use crate::netlink::{Batch, Socket, attribute, first_error};
-use crate::routing::{self, CREATE, Link, Mac, Setting};
+use crate::netlink::{Attributes, Batch, Socket, attribute, first_error};
+use crate::routing::{self, Link, Mac, Setting};
 use crate::{Config, IpFamily, host, ipv6, links};
 
 /// The VXLAN network identifier. It differs from the defaults of other pod networks, which may share the port.
@@ -97,24 +97,15 @@ fn create(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<Link> {
         Overlay::Wireguard => wireguard::add_link(socket)?,
     }
     let link = routing::find_link(socket, name)?.ok_or(io::ErrorKind::NotFound)?;
-    let mut batch = Batch::default();
-    routing::disable_ipv6_autoconf(&mut batch, link.index);
-    first_error(socket.call(&batch)?, &[Errno::AFNOSUPPORT, Errno::OPNOTSUPP])?;
+    socket.apply(&[Errno::AFNOSUPPORT, Errno::OPNOTSUPP], |batch| routing::disable_ipv6_autoconf(batch, link.index))?;
     Ok(link)
 }
 
 fn add_vxlan(socket: &Socket, config: &Config, mesh: &Mesh) -> io::Result<()> {
     let parameters = parameters(config, mesh, &routing::addresses(socket, config.families())?);
-    let mut batch = Batch::default();
-    batch.push(libc::RTM_NEWLINK, CREATE, &routing::link_header(0, 0), |a| {
-        a.text(libc::IFLA_IFNAME, Overlay::Vxlan.link());
-        a.put(libc::IFLA_ADDRESS, &tunnel_mac(ipv4_gateway(mesh.range)));
-        a.nest(libc::IFLA_LINKINFO, |a| {
-            a.put(libc::IFLA_INFO_KIND, b"vxlan");
-            a.nest(libc::IFLA_INFO_DATA, |a| parameters.iter().for_each(|(kind, value)| a.put(*kind, value)));
-        });
-    });
-    first_error(socket.call(&batch)?, &[])
+    let mac = |a: &mut Attributes<'_>| a.put(libc::IFLA_ADDRESS, &tunnel_mac(ipv4_gateway(mesh.range)));
+    let data = |a: &mut Attributes<'_>| parameters.iter().for_each(|(kind, value)| a.put(*kind, value));
+    socket.apply(&[], |batch| routing::add_link(batch, Overlay::Vxlan.link(), "vxlan", mac, data))
 }
 
 /// The tunnel's `IFLA_VXLAN_*` attributes. It is bound to no lower link, so each peer is reached by the host's routes.

@@ -64,7 +64,7 @@ pub(super) fn read(
         .collect();
     let Some(tunnel) = tunnel else { return Ok(entries) };
     for family in families.iter().map(|family| *family as i32).chain([libc::AF_BRIDGE]) {
-        socket.for_each(libc::RTM_GETNEIGH, &neighbour_header(family, 0), |message| {
+        socket.for_each(libc::RTM_GETNEIGH, &routing::neighbour_header(family, 0, 0), |message| {
             entries.extend(read_neighbour(&message, tunnel));
         })?;
     }
@@ -130,15 +130,8 @@ impl Entry {
 
     fn encode(self, batch: &mut Batch, add: bool) {
         let flags = if add { REPLACE } else { ACK };
-        let mut neighbour = |family, link, address: IpAddr, mac: Mac| {
-            let mut header = neighbour_header(family, link);
-            header[8..10].copy_from_slice(&libc::NUD_PERMANENT.to_ne_bytes());
-            header[10] = if family == libc::AF_BRIDGE { libc::NTF_SELF } else { 0 };
-            batch.push(if add { libc::RTM_NEWNEIGH } else { libc::RTM_DELNEIGH }, flags, &header, |a| {
-                a.put(libc::NDA_DST, &octets(address));
-                a.put(libc::NDA_LLADDR, &mac);
-            });
-        };
+        let mut neighbour =
+            |family, link, address, mac| routing::write_neighbour(batch, add, family, link, address, mac);
         match self {
             Self::Forwarding { link, mac, node } => neighbour(libc::AF_BRIDGE, link, node, mac),
             Self::Neighbour { link, gateway, mac } => neighbour(IpFamily::of(gateway) as i32, link, gateway, mac),
@@ -167,12 +160,4 @@ impl Entry {
             }
         }
     }
-}
-
-/// Encodes the `ndmsg` header.
-fn neighbour_header(family: i32, link: u32) -> [u8; 12] {
-    let mut header = [0; 12];
-    header[0] = family as u8;
-    header[4..8].copy_from_slice(&link.to_ne_bytes());
-    header
 }

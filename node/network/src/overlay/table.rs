@@ -13,8 +13,8 @@ use super::underlay::Confinement;
 use crate::family::{octets, single};
 use crate::netlink::{Message, Socket};
 use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
-use crate::nftables::{self, DELETE_ELEMENT, DELETE_RULE, Field, NEW_ELEMENT, NEW_SET, NEW_TABLE, Transaction};
-use crate::services::{MASQUERADE_MARK, interface_name};
+use crate::nftables::{self, Field, NEW_ELEMENT, Transaction};
+use crate::services::MASQUERADE_MARK;
 use crate::{Config, IpFamily, Protocol, Range};
 
 const TABLE: &str = "corten-overlay";
@@ -28,9 +28,6 @@ const SITE: &str = "site";
 const CONFINED: &str = "confined";
 /// The set of the node IPs that are routed through the tunnel.
 const NODES: &str = "nodes";
-/// An attribute's length has 16 bits.
-const MAX_ELEMENTS_PER_MESSAGE: usize = 1000;
-const CREATE: i32 = libc::NLM_F_CREATE;
 /// Before connection tracking.
 const RAW_PRIORITY: i32 = -300;
 /// After the DNAT of the service rules.
@@ -94,15 +91,9 @@ impl Contents {
         }
     }
 
-    /// Writes the table in one transaction. Existing chains are reused, unless `replace` is set, because a packet in
-    /// flight can miss both a deleted chain and its replacement.
+    /// Writes the table in one transaction. See [`Transaction::rewriting`] for `replace`.
     pub(super) fn write(&self, socket: &Socket, replace: bool) -> io::Result<()> {
-        let mut table = Transaction::new((self.family as u8, TABLE));
-        if replace {
-            table.delete();
-        }
-        table.push(NEW_TABLE, CREATE, |a| a.number_be(2, 0)); // no flags, such as dormant
-        table.push(DELETE_RULE, 0, |_| {});
+        let mut table = Transaction::rewriting(self.family, TABLE, replace);
         self.local.into_iter().for_each(|local| self.source_nat(&mut table, local));
         if self.mode.is_tunnel() {
             self.filter(&mut table);
@@ -122,7 +113,7 @@ impl Contents {
             rule.destination_in(local, false);
             // The encapsulated packet would inherit the mark.
             rule.change_mark(MASQUERADE_MARK, false, REGISTER);
-            snat(rule, gateway(local));
+            rule.snat(gateway(local));
         };
         table.chain("postrouting", "nat", libc::NF_INET_POST_ROUTING, NAT_PRIORITY);
         table.rule("postrouting", |rule| {
@@ -135,10 +126,10 @@ impl Contents {
         });
         if !self.nodes.is_empty() {
             table.rule("postrouting", |rule| {
-                leaves_through(rule, self.mode.link(), true);
+                rule.name_is(Meta::OutputName, self.mode.link(), true);
                 rule.destination_in(self.cluster, false);
                 rule.change_mark(MASQUERADE_MARK, false, REGISTER);
-                snat(rule, gateway(local));
+                rule.snat(gateway(local));
             });
         }
     }
@@ -165,8 +156,8 @@ impl Contents {
             rule.source_address(REGISTER);
             rule.in_set(PEERS, REGISTER);
         };
-        self.set(table, PEERS, &self.peers);
-        self.set(table, CONFINED, &self.confinement.peers);
+        fill_set(table, PEERS, &self.peers);
+        fill_set(table, CONFINED, &self.confinement.peers);
         table.chain("output", "filter", libc::NF_INET_LOCAL_OUT, RAW_PRIORITY);
         if self.mode == Overlay::Vxlan {
             table.chain("prerouting", "filter", libc::NF_INET_PRE_ROUTING, RAW_PRIORITY);
@@ -185,7 +176,7 @@ impl Contents {
         table.rule("output", |rule| {
             // Without a known link, no packet may leave.
             if !self.confinement.link.is_empty() {
-                leaves_through(rule, &self.confinement.link, false);
+                rule.name_is(Meta::OutputName, &self.confinement.link, false);
             }
             self.is_overlay(rule);
             destination_in_set(rule, CONFINED);
@@ -200,10 +191,7 @@ impl Contents {
         });
         if !self.accepts_any_source {
             for address in addresses {
-                table.rule("input", |rule| {
-                    is_from_peer(rule, address);
-                    rule.verdict(Verdict::Accept);
-                });
+                table.decide("input", Verdict::Accept, |rule| is_from_peer(rule, address));
             }
             table.rule("input", |rule| {
                 self.is_overlay(rule);
@@ -221,7 +209,7 @@ impl Contents {
 
     /// Sends WireGuard's packets within the site from the node IP. WireGuard has no setting for its source address.
     fn set_source(&self, table: &mut Transaction, address: IpAddr) {
-        self.set(table, SITE, &self.site);
+        fill_set(table, SITE, &self.site);
         table.rule("output", |rule| {
             rule.source_in(single(address), false);
             self.is_overlay(rule);
@@ -253,7 +241,7 @@ impl Contents {
             rule.compare(REGISTER, true, &[0]);
             rule.change_mark(NODE_MARK, true, REGISTER);
         };
-        self.set(table, NODES, &self.nodes);
+        fill_set(table, NODES, &self.nodes);
         table.chain("to-nodes", "filter", libc::NF_INET_PRE_ROUTING, MARK_PRIORITY);
         table.rule("to-nodes", |rule| {
             rule.source_in(local, true);
@@ -275,27 +263,9 @@ impl Contents {
         table.rule("forward", |rule| {
             rule.has_mark(NODE_MARK);
             destination_in_set(rule, NODES);
-            leaves_through(rule, self.mode.link(), false);
+            rule.name_is(Meta::OutputName, self.mode.link(), false);
             discard(rule);
         });
-    }
-
-    /// Creates a set if it is missing, and replaces its elements.
-    fn set(&self, table: &mut Transaction, name: &str, addresses: &BTreeSet<IpAddr>) {
-        let (kind, length) = Field::concatenate(&[Field::Address], self.family);
-        table.push(NEW_SET, CREATE, |a| {
-            a.text(2, name);
-            a.number_be(4, kind);
-            a.number_be(5, length);
-            a.number_be(10, 1); // ID within the transaction
-        });
-        table.push(DELETE_ELEMENT, 0, |a| a.text(2, name));
-        for chunk in Vec::from_iter(addresses).chunks(MAX_ELEMENTS_PER_MESSAGE) {
-            table.push(NEW_ELEMENT, CREATE, |a| {
-                a.text(2, name);
-                a.nest(3, |a| chunk.iter().for_each(|it| a.nest(1, |a| a.nest(1, |a| a.put(1, &octets(**it))))));
-            });
-        }
     }
 }
 
@@ -304,24 +274,17 @@ fn discard(rule: &mut Rule<'_, '_>) {
     rule.verdict(Verdict::Drop);
 }
 
-/// Ends the rule unless the packet leaves (or does not leave) through a link.
-fn leaves_through(rule: &mut Rule<'_, '_>, link: &str, equal: bool) {
-    rule.meta(Meta::OutputName, REGISTER);
-    rule.compare(REGISTER, equal, &interface_name(link));
+/// Creates a set if it is missing, and replaces its elements.
+fn fill_set(table: &mut Transaction, name: &str, addresses: &BTreeSet<IpAddr>) {
+    table.set(name, 0, &[Field::Address], &[]);
+    table.empty_set(name);
+    let keys: Vec<_> = addresses.iter().copied().map(octets).collect();
+    table.elements(NEW_ELEMENT, name, &keys, |list, key| list.nest(1, |a| a.nest(1, |a| a.put(1, key))));
 }
 
 fn destination_in_set(rule: &mut Rule<'_, '_>, set: &str) {
     rule.destination_address(REGISTER);
     rule.in_set(set, REGISTER);
-}
-
-fn snat(rule: &mut Rule<'_, '_>, address: IpAddr) {
-    rule.load_address(address);
-    rule.expression("nat", |a| {
-        a.number_be(1, libc::NFT_NAT_SNAT as u32);
-        a.number_be(2, IpFamily::of(address) as u32);
-        a.number_be(3, REGISTER);
-    });
 }
 
 /// Whether an nftables message concerns the table.

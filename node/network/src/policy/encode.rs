@@ -13,13 +13,10 @@ use super::plan::{Chain, Changes, Element};
 use super::profile::Shape;
 use super::spec::Direction;
 use crate::family::octets;
-use crate::netlink::{Attributes, Batch};
+use crate::netlink::Attributes;
 use crate::nftables::Field::{self, Address, Port};
 use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, NEW, REGISTER, Rule, Verdict};
-use crate::nftables::{
-    self, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE,
-    NEW_SET, NEW_TABLE,
-};
+use crate::nftables::{DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, NEW_ELEMENT, Transaction};
 use crate::{Config, IpFamily, Protocol, Range, dns, links};
 
 /// The main table.
@@ -35,10 +32,6 @@ const FILTER: &str = "filter";
 const PROXY: &str = "ingress-proxy";
 const DNS: &str = "dns";
 
-/// Maximum set elements per message, because an attribute's length has 16 bits.
-const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
-const CREATE: i32 = libc::NLM_F_CREATE;
-
 /// A set or map.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Set {
@@ -47,15 +40,6 @@ enum Set {
     Isolated(Direction),
     Hairpin,
     Dns,
-}
-
-/// A transaction on one table.
-pub(super) struct Transaction {
-    family: IpFamily,
-    table: &'static str,
-    batch: Batch,
-    /// The number of rules that it adds.
-    rules: usize,
 }
 
 /// The inputs of the rules that do not depend on policies.
@@ -83,210 +67,139 @@ impl Skeleton {
 /// Returns the number of rules in a table whose profiles have these shapes.
 pub(super) fn rule_count(skeleton: Skeleton, profiles: impl Iterator<Item = BTreeSet<Shape>>) -> usize {
     let mut transaction = Transaction::new(skeleton.family(), TABLE);
-    transaction.create_skeleton(skeleton);
-    profiles.for_each(|shapes| transaction.create_profile(Chain { direction: Direction::Ingress, number: 0 }, &shapes));
+    create_skeleton(&mut transaction, skeleton);
+    let chain = Chain { direction: Direction::Ingress, number: 0 };
+    profiles.for_each(|shapes| create_profile(&mut transaction, chain, &shapes));
     transaction.rules
 }
 
-impl Transaction {
-    pub(super) fn new(family: IpFamily, table: &'static str) -> Self {
-        Self { family, table, batch: nftables::begin(), rules: 0 }
+/// Creates the table with the chains, sets and rules that do not depend on policies.
+pub(super) fn create_skeleton(
+    table: &mut Transaction,
+    Skeleton { dns_address, service_range, ingress_user }: Skeleton,
+) {
+    table.create();
+    // The stand-in comes second, so that it sees the packets that have just missed the main table.
+    let offset = i32::from(table.name == STAND_IN);
+    table.chain(SOURCE_CHECK, "filter", libc::NF_INET_PRE_ROUTING, -300 + offset);
+    table.chain(FILTER, "filter", libc::NF_INET_PRE_ROUTING, offset);
+    table.chain(PROXY, "filter", libc::NF_INET_LOCAL_OUT, offset);
+    create_set(table, Set::Hairpin);
+    Direction::BOTH.into_iter().for_each(|direction| create_dispatch(table, direction));
+    table.decide(SOURCE_CHECK, Verdict::Drop, |rule| {
+        from_pod_link(rule);
+        rule.fails_reverse_path_check();
+    });
+    table.decide(FILTER, Verdict::Accept, |rule| rule.has_state(ESTABLISHED_OR_RELATED));
+    // The reverse path check lets broadcasts from these addresses pass, for DHCP.
+    let unspecified = (table.family.unspecified(), table.family.select(8, 128));
+    table.decide(FILTER, Verdict::Drop, |rule| {
+        rule.source_in(unspecified, true);
+        from_pod_link(rule);
+    });
+    table.decide(FILTER, Verdict::Accept, |rule| {
+        rule.both_addresses();
+        rule.in_set(&Set::Hairpin.to_string(), REGISTER);
+    });
+    dns_address.into_iter().for_each(|address| create_dns_chain(table, address));
+    for direction in [Direction::Egress, Direction::Ingress] {
+        table.rule(FILTER, |rule| rule.verdict(Verdict::Jump(direction.name())));
     }
+    // A node port, host port, external IP, load balancer, or cluster IP of an additional ServiceCIDR.
+    table.decide(PROXY, Verdict::Jump(Direction::Ingress.name()), |rule| {
+        rule.has_state(NEW);
+        rule.has_dnat_status();
+        rule.meta(Meta::SocketUser, REGISTER);
+        rule.compare(REGISTER, true, &ingress_user.to_ne_bytes());
+        rule.original_destination_in(service_range, false);
+    });
+}
 
-    /// Returns the batch that commits the transaction.
-    pub(super) fn finish(self) -> Batch {
-        nftables::end(self.batch)
-    }
-
-    /// Deletes the table and its contents, if it exists.
-    pub(super) fn delete_table(&mut self) {
-        self.push(NEW_TABLE, CREATE, |_| {}); // deleting a missing table would fail
-        self.push(DELETE_TABLE, 0, |_| {});
-    }
-
-    /// Creates the table with the chains, sets and rules that do not depend on policies.
-    pub(super) fn create_skeleton(&mut self, Skeleton { dns_address, service_range, ingress_user }: Skeleton) {
-        self.push(NEW_TABLE, CREATE, |_| {});
-        // The stand-in comes second, so that it sees the packets that have just missed the main table.
-        let offset = i32::from(self.table == STAND_IN);
-        self.chain(SOURCE_CHECK, Some((libc::NF_INET_PRE_ROUTING, -300 + offset)));
-        self.chain(FILTER, Some((libc::NF_INET_PRE_ROUTING, offset)));
-        self.chain(PROXY, Some((libc::NF_INET_LOCAL_OUT, offset)));
-        self.set(Set::Hairpin);
-        Direction::BOTH.into_iter().for_each(|direction| self.create_dispatch(direction));
-        self.rule(SOURCE_CHECK, |rule| {
-            from_pod_link(rule);
-            rule.fails_reverse_path_check();
-            rule.verdict(Verdict::Drop);
-        });
-        self.rule(FILTER, |rule| {
-            rule.has_state(ESTABLISHED_OR_RELATED);
-            rule.verdict(Verdict::Accept);
-        });
-        // The reverse path check lets broadcasts from these addresses pass, for DHCP.
-        let unspecified = (self.family.unspecified(), self.family.select(8, 128));
-        self.rule(FILTER, |rule| {
-            rule.source_in(unspecified, true);
-            from_pod_link(rule);
-            rule.verdict(Verdict::Drop);
-        });
-        self.rule(FILTER, |rule| {
-            rule.both_addresses();
-            rule.in_set(&Set::Hairpin.to_string(), REGISTER);
-            rule.verdict(Verdict::Accept);
-        });
-        dns_address.into_iter().for_each(|address| self.create_dns_chain(address));
-        for direction in [Direction::Egress, Direction::Ingress] {
-            self.rule(FILTER, |rule| rule.verdict(Verdict::Jump(direction.name())));
-        }
-        // A node port, host port, external IP, load balancer, or cluster IP of an additional ServiceCIDR.
-        self.rule(PROXY, |rule| {
-            rule.has_state(NEW);
-            rule.has_dnat_status();
-            rule.meta(Meta::SocketUser, REGISTER);
-            rule.compare(REGISTER, true, &ingress_user.to_ne_bytes());
-            rule.original_destination_in(service_range, false);
-            rule.verdict(Verdict::Jump(Direction::Ingress.name()));
-        });
-    }
-
-    pub(super) fn apply(&mut self, changes: &Changes) {
-        changes.created.iter().for_each(|(chain, shapes)| self.create_profile(*chain, shapes));
-        self.elements(DELETE_ELEMENT, &changes.removed);
-        self.elements(NEW_ELEMENT, &changes.added);
-        for (chain, shapes) in &changes.deleted {
-            self.push(DELETE_RULE, 0, |a| a.text(2, &chain.to_string()));
-            self.push(DELETE_CHAIN, 0, |a| a.text(3, &chain.to_string()));
-            for shape in shapes {
-                self.push(DELETE_SET, 0, |a| a.text(2, &Set::Grants(*chain, *shape).to_string()));
-            }
-        }
-    }
-
-    /// Decides on DNS queries, which were redirected to another port. The server's address is not among the grants for
-    /// pods, because every wildcard listener of the node answers there too.
-    fn create_dns_chain(&mut self, address: IpAddr) {
-        self.set(Set::Dns);
-        self.chain(DNS, None);
-        for protocol in [Protocol::Udp, Protocol::Tcp] {
-            self.rule(FILTER, |rule| {
-                rule.original_destination_is(address, protocol as u8, dns::PORT);
-                rule.verdict(Verdict::Jump(DNS));
-            });
-        }
-        self.rule(DNS, |rule| {
-            rule.source_address(REGISTER);
-            rule.meta(Meta::Protocol, rule.after_addresses(1));
-            rule.in_set(&Set::Dns.to_string(), REGISTER);
-            rule.verdict(Verdict::Accept);
-        });
-        self.rule(DNS, |rule| drop_if_isolated(rule, Direction::Egress));
-    }
-
-    /// Creates the chain that sends a connection to the profile of its local pod.
-    fn create_dispatch(&mut self, direction: Direction) {
-        self.set(Set::Dispatch(direction));
-        self.set(Set::Isolated(direction));
-        self.chain(direction.name(), None);
-        self.rule(direction.name(), |rule| {
-            load_pod_address(rule, direction);
-            rule.look_up(&Set::Dispatch(direction).to_string(), REGISTER, libc::NFT_REG_VERDICT as u32);
-        });
-        // A lookup that coincides with the replacement of its element may find neither version.
-        self.rule(direction.name(), |rule| drop_if_isolated(rule, direction));
-    }
-
-    /// Creates a chain that returns for an allowed connection and drops any other.
-    fn create_profile(&mut self, chain: Chain, shapes: &BTreeSet<Shape>) {
-        let name = chain.to_string();
-        self.chain(&name, None);
+pub(super) fn apply(table: &mut Transaction, changes: &Changes) {
+    changes.created.iter().for_each(|(chain, shapes)| create_profile(table, *chain, shapes));
+    elements(table, DELETE_ELEMENT, &changes.removed);
+    elements(table, NEW_ELEMENT, &changes.added);
+    for (chain, shapes) in &changes.deleted {
+        table.push(DELETE_RULE, 0, |a| a.text(2, &chain.to_string()));
+        table.push(DELETE_CHAIN, 0, |a| a.text(3, &chain.to_string()));
         for shape in shapes {
-            let set = Set::Grants(chain, *shape);
-            self.set(set);
-            self.rule(&name, |rule| {
-                match chain.direction {
-                    Direction::Ingress => rule.source_address(REGISTER),
-                    Direction::Egress => rule.destination_address(REGISTER),
-                }
-                if let Some(prefix) = shape.network.filter(|prefix| *prefix < rule.1.bits()) {
-                    rule.mask_address(REGISTER, prefix);
-                }
-                if let Some(prefix) = shape.port {
-                    let protocol = rule.after_addresses(1);
-                    rule.meta(Meta::Protocol, protocol);
-                    rule.destination_port(protocol + 1);
-                    if prefix < 16 {
-                        rule.mask_port(protocol + 1, port_mask(prefix));
-                    }
-                }
-                rule.in_set(&set.to_string(), REGISTER);
-                rule.verdict(Verdict::Return);
-            });
+            table.push(DELETE_SET, 0, |a| a.text(2, &Set::Grants(*chain, *shape).to_string()));
         }
-        self.rule(&name, |rule| {
-            rule.count();
-            rule.verdict(Verdict::Drop);
-        });
     }
+}
 
-    fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Attributes<'_>)) {
-        nftables::push(&mut self.batch, (self.family as u8, self.table), kind, flags, fill);
+/// Decides on DNS queries, which were redirected to another port. The server's address is not among the grants for
+/// pods, because every wildcard listener of the node answers there too.
+fn create_dns_chain(table: &mut Transaction, address: IpAddr) {
+    create_set(table, Set::Dns);
+    table.regular_chain(DNS);
+    for protocol in [Protocol::Udp, Protocol::Tcp] {
+        table.decide(FILTER, Verdict::Jump(DNS), |rule| rule.original_destination_is(address, protocol, dns::PORT));
     }
+    table.decide(DNS, Verdict::Accept, |rule| {
+        rule.source_address(REGISTER);
+        rule.meta(Meta::Protocol, rule.after_addresses(1));
+        rule.in_set(&Set::Dns.to_string(), REGISTER);
+    });
+    table.rule(DNS, |rule| drop_if_isolated(rule, Direction::Egress));
+}
 
-    /// Creates a chain: with a hook and a priority, a base chain.
-    fn chain(&mut self, name: &str, hook: Option<(i32, i32)>) {
-        self.push(NEW_CHAIN, CREATE, |a| {
-            a.text(3, name);
-            if let Some((hook, priority)) = hook {
-                a.nest(4, |a| {
-                    a.number_be(1, hook as u32);
-                    a.number_be(2, priority as u32);
-                });
-                a.number_be(5, libc::NF_ACCEPT as u32);
-                a.text(7, "filter");
+/// Creates the chain that sends a connection to the profile of its local pod.
+fn create_dispatch(table: &mut Transaction, direction: Direction) {
+    create_set(table, Set::Dispatch(direction));
+    create_set(table, Set::Isolated(direction));
+    table.regular_chain(direction.name());
+    table.rule(direction.name(), |rule| {
+        load_pod_address(rule, direction);
+        rule.look_up(&Set::Dispatch(direction).to_string(), REGISTER, libc::NFT_REG_VERDICT as u32);
+    });
+    // A lookup that coincides with the replacement of its element may find neither version.
+    table.rule(direction.name(), |rule| drop_if_isolated(rule, direction));
+}
+
+/// Creates a chain that returns for an allowed connection and drops any other.
+fn create_profile(table: &mut Transaction, chain: Chain, shapes: &BTreeSet<Shape>) {
+    let name = chain.to_string();
+    table.regular_chain(&name);
+    for shape in shapes {
+        let set = Set::Grants(chain, *shape);
+        create_set(table, set);
+        table.decide(&name, Verdict::Return, |rule| {
+            match chain.direction {
+                Direction::Ingress => rule.source_address(REGISTER),
+                Direction::Egress => rule.destination_address(REGISTER),
             }
-        });
-    }
-
-    fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
-        self.rules += 1;
-        let family = self.family;
-        self.push(NEW_RULE, CREATE | libc::NLM_F_APPEND, |a| {
-            a.text(2, chain);
-            a.nest(4, |a| fill(&mut Rule(a, family)));
-        });
-    }
-
-    fn set(&mut self, set: Set) {
-        let key: &[Field] = match set {
-            Set::Grants(_, Shape { port: Some(_), .. }) => &[Address, Field::Protocol, Port],
-            Set::Grants(..) | Set::Dispatch(_) | Set::Isolated(_) => &[Address],
-            Set::Hairpin => &[Address, Address],
-            Set::Dns => &[Address, Field::Protocol],
-        };
-        let (kind, length) = Field::concatenate(key, self.family);
-        // The kernel requires a set ID, although the rules use names.
-        let identifier = self.batch.len();
-        self.push(NEW_SET, CREATE, |a| {
-            a.text(2, &set.to_string());
-            a.number_be(4, kind);
-            a.number_be(5, length);
-            if matches!(set, Set::Dispatch(_)) {
-                a.number_be(3, libc::NFT_SET_MAP as u32);
-                a.number_be(6, libc::NFT_DATA_VERDICT);
+            if let Some(prefix) = shape.network.filter(|prefix| *prefix < rule.1.bits()) {
+                rule.mask_address(REGISTER, prefix);
             }
-            a.number_be(10, identifier);
+            if let Some(prefix) = shape.port {
+                let protocol = rule.after_addresses(1);
+                rule.meta(Meta::Protocol, protocol);
+                rule.destination_port(protocol + 1);
+                if prefix < 16 {
+                    rule.bitwise(protocol + 1, &port_mask(prefix).to_be_bytes(), &[0; 2]);
+                }
+            }
+            rule.in_set(&set.to_string(), REGISTER);
         });
     }
+    table.decide(&name, Verdict::Drop, |rule| rule.count());
+}
 
-    fn elements(&mut self, kind: u16, elements: &[Element]) {
-        let by_set = elements.chunk_by(|a, b| Set::of(a) == Set::of(b));
-        for chunk in by_set.flat_map(|elements| elements.chunks(MAX_ELEMENTS_PER_MESSAGE)) {
-            self.push(kind, if kind == NEW_ELEMENT { CREATE } else { 0 }, |a| {
-                a.text(2, &Set::of(&chunk[0]).to_string());
-                a.nest(3, |a| chunk.iter().for_each(|element| a.nest(1, |a| put_element(a, kind, element))));
-            });
-        }
+fn create_set(table: &mut Transaction, set: Set) {
+    let key: &[Field] = match set {
+        Set::Grants(_, Shape { port: Some(_), .. }) => &[Address, Field::Protocol, Port],
+        Set::Grants(..) | Set::Dispatch(_) | Set::Isolated(_) => &[Address],
+        Set::Hairpin => &[Address, Address],
+        Set::Dns => &[Address, Field::Protocol],
+    };
+    let value: &[Field] = if matches!(set, Set::Dispatch(_)) { &[Field::Verdict] } else { &[] };
+    table.set(&set.to_string(), 0, key, value);
+}
+
+fn elements(table: &mut Transaction, kind: u16, elements: &[Element]) {
+    for set in elements.chunk_by(|a, b| Set::of(a) == Set::of(b)) {
+        table.elements(kind, &Set::of(&set[0]).to_string(), set, |list, it| list.nest(1, |a| put_element(a, kind, it)));
     }
 }
 

@@ -4,11 +4,11 @@ use std::io;
 
 use super::cache::View;
 use super::conntrack;
-use super::encode::{self, STAND_IN, Skeleton, TABLE, Transaction};
+use super::encode::{self, STAND_IN, Skeleton, TABLE};
 use super::plan::{Changes, Plan};
 use super::profile::MAX_GRANTS;
 use crate::netlink::{Message, Socket};
-use crate::nftables::{self, GET_RULE};
+use crate::nftables::{self, GET_RULE, Transaction};
 use crate::{Config, IpFamily, Problem};
 
 /// Keeps the nftables tables in sync with snapshots of the cluster.
@@ -94,23 +94,20 @@ fn commit(socket: &Socket, family: IpFamily, changes: &Changes) -> io::Result<()
         return Ok(());
     }
     let mut transaction = Transaction::new(family, TABLE);
-    transaction.apply(changes);
-    socket.commit(&transaction.finish())
+    encode::apply(&mut transaction, changes);
+    transaction.commit(socket)
 }
 
 /// Replaces a whole table. A packet in flight may see neither the old nor the new one, so a copy covers the gap.
 fn replace(socket: &Socket, skeleton: Skeleton, plan: &Plan) -> io::Result<()> {
     let contents = plan.everything();
     for table in [STAND_IN, TABLE] {
-        let mut transaction = Transaction::new(skeleton.family(), table);
-        transaction.delete_table();
-        transaction.create_skeleton(skeleton);
-        transaction.apply(&contents);
-        socket.commit(&transaction.finish())?;
+        let mut transaction = Transaction::deleting(skeleton.family(), table);
+        encode::create_skeleton(&mut transaction, skeleton);
+        encode::apply(&mut transaction, &contents);
+        transaction.commit(socket)?;
     }
-    let mut transaction = Transaction::new(skeleton.family(), STAND_IN);
-    transaction.delete_table();
-    socket.commit(&transaction.finish())
+    Transaction::deleting(skeleton.family(), STAND_IN).commit(socket)
 }
 
 /// Whether an nftables message concerns a policy table or its stand-in.

@@ -18,7 +18,6 @@ use crate::service_cache::ServiceCache;
 use crate::state::State;
 use crate::{Config, IpFamily, Overlay, Problem, firewall};
 use corten_base::{blocking, try_blocking};
-use parking_lot::RwLock;
 
 /// Limits the rate on hosts whose firewall changes all the time.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,7 +25,7 @@ const MIN_RETRY: Duration = Duration::from_secs(5);
 const MAX_RETRY: Duration = Duration::from_secs(300);
 
 /// Returns only if it cannot subscribe to changes.
-pub(crate) async fn run(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<()> {
+pub(crate) async fn run(state: &Arc<State>) -> io::Result<()> {
     let groups = state.config.families().iter().map(|it| it.select(libc::RTNLGRP_IPV4_RULE, libc::RTNLGRP_IPV6_RULE));
     let (mut rules, mut problems) = (Events::route(&Vec::from_iter(groups))?, state.problems.subscribe());
     let (mut reconciles, mut retry) = (state.firewall.reconciled.subscribe(), MIN_RETRY);
@@ -35,7 +34,7 @@ pub(crate) async fn run(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io:
         // The report of a reconcile loop names the cause, so it is the better one.
         let is_healthy = state.problems.loops_are_healthy().await;
         reconciles.mark_unchanged();
-        let problem = if is_healthy { check(state, cache).await? } else { None };
+        let problem = if is_healthy { check(state).await? } else { None };
         let failed = problem.is_some();
         state.problems.report(Source::Probe, problem);
         tokio::time::sleep(MIN_INTERVAL).await;
@@ -50,9 +49,9 @@ pub(crate) async fn run(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io:
 }
 
 /// A first failure may be a repair in progress, or a deny rule that the firewall loop can get past.
-async fn check(state: &Arc<State>, cache: &RwLock<ServiceCache>) -> io::Result<Option<Problem>> {
+async fn check(state: &Arc<State>) -> io::Result<Option<Problem>> {
     let probe = || {
-        let (state, api) = (Arc::clone(state), api_service(&state.config, &cache.read()));
+        let (state, api) = (Arc::clone(state), api_service(&state.config, &state.services.read()));
         blocking(move || pods::probe(&state.config, api).err())
     };
     match probe().await? {

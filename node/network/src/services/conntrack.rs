@@ -13,16 +13,10 @@ use super::RuleConfig;
 use super::planner::{Planner, Update};
 use super::tables::{Element, Frontend, SetId, Tables, Target};
 use crate::family::{from_octets, in_any, ipv4};
-use crate::netlink::{Batch, Socket, attribute, first_error};
+use crate::netlink::{Socket, attribute};
+use crate::nftables::conntrack;
 use crate::service_cache::Protocol;
 use crate::{IpFamily, Range, in_range};
-
-/// Deletions per request; their acknowledgements have to fit the socket's buffer.
-const BATCH_SIZE: usize = 128;
-const GET: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 1;
-const DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
-const ORIGINAL: u16 = 1;
-const REPLY: u16 = 2;
 
 /// One direction of a connection.
 pub(crate) struct Tuple {
@@ -114,25 +108,9 @@ pub(crate) fn delete_entries(
     protocol: Protocol,
     is_stale: impl Fn(&Tuple, &Tuple) -> bool,
 ) -> io::Result<()> {
-    let header = [family as u8, 0, 0, 0];
-    let mut stale = Vec::new();
-    socket.for_each(GET, &header, |message| {
-        let tuple = |kind| attribute(message.body.get(4..)?, kind);
-        if let (Some(original), Some(reply)) = (tuple(ORIGINAL).and_then(read_tuple), tuple(REPLY).and_then(read_tuple))
-            && original.protocol == protocol as u8
-            && is_stale(&original, &reply)
-        {
-            stale.extend(tuple(ORIGINAL).map(<[u8]>::to_vec));
-        }
-    })?;
-    stale.chunks(BATCH_SIZE).try_for_each(|tuples| {
-        let mut batch = Batch::default();
-        for tuple in tuples {
-            batch.push(DELETE, libc::NLM_F_REQUEST | libc::NLM_F_ACK, &header, |a| {
-                a.nest(ORIGINAL, |a| copy_nested(a, tuple));
-            });
-        }
-        first_error(socket.call(&batch)?, &[rustix::io::Errno::NOENT])
+    conntrack::delete(socket, family, |original, reply| {
+        let tuples = read_tuple(original).zip(read_tuple(reply));
+        tuples.is_some_and(|(original, reply)| original.protocol == protocol as u8 && is_stale(&original, &reply))
     })
 }
 
@@ -177,14 +155,4 @@ fn read_tuple(tuple: &[u8]) -> Option<Tuple> {
         destination: (address(2)?, port(3)?),
         protocol: *attribute(protocol, 1)?.first()?,
     })
-}
-
-/// Copies a received tuple, restoring the nested flag on its attributes.
-fn copy_nested(to: &mut crate::netlink::Attributes<'_>, tuple: &[u8]) {
-    for (kind, value) in crate::netlink::attributes(tuple) {
-        match kind {
-            1 | 2 => to.nest(kind, |a| crate::netlink::attributes(value).for_each(|(kind, value)| a.put(kind, value))),
-            _ => to.put(kind, value),
-        }
-    }
 }

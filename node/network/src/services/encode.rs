@@ -2,44 +2,28 @@
 
 use std::net::IpAddr;
 
-use super::masquerade::{self, MASQUERADE_MARK, interface_name};
+use super::masquerade::{self, MASQUERADE_MARK};
 use super::reserved::{self, Reserved};
 use super::tables::{Changes, Element, Frontend, SetId, Tables, Target, TrafficClass};
 use crate::family::{last_address, octets, single};
-use crate::netlink::{Attributes, Batch};
 use crate::nftables::Field::{self, Address, Number, Port, Protocol};
 use crate::nftables::expressions::{ESTABLISHED_OR_RELATED, Meta, REGISTER, Rule, Verdict};
 use crate::nftables::{
-    self, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN, NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE,
+    CONCATENATED, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, NEW_CHAIN, NEW_ELEMENT, NEW_TABLE, Transaction,
 };
 use crate::{IpFamily, Range};
 
-/// An nftables table.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Table {
-    pub(super) name: &'static str,
-    /// Added to the priorities of its chains. Chains with a higher value see a packet later.
-    priority_offset: i32,
-}
-
 /// The main table.
-pub(crate) const TABLE: Table = Table { name: "corten", priority_offset: 0 };
+pub(crate) const TABLE: &str = "corten";
 /// Temporary copy of the main table, for packets that miss it while it is being replaced.
-pub(crate) const STAND_IN: Table = Table { name: "corten-stand-in", priority_offset: 1 };
+pub(crate) const STAND_IN: &str = "corten-stand-in";
 /// Never committed.
-pub(crate) const DRY_RUN: Table = Table { name: "corten-dry-run", priority_offset: 2 };
+pub(crate) const DRY_RUN: &str = "corten-dry-run";
 
 /// Name of the session affinity map, from client to endpoint tag.
 const AFFINITY_MAP: &str = "sticky";
-/// Maximum set elements per message, because an attribute's length has 16 bits.
-const MAX_ELEMENTS_PER_MESSAGE: usize = 400;
 
 const CREATE: i32 = libc::NLM_F_CREATE;
-const PREPEND: i32 = libc::NLM_F_CREATE;
-const APPEND: i32 = libc::NLM_F_CREATE | libc::NLM_F_APPEND;
-
-/// Flags of a set of concatenated intervals (`NFT_SET_INTERVAL | NFT_SET_CONCAT`).
-const INTERVAL_SET_FLAGS: u32 = 0x4 | 0x80;
 
 /// Chain names. The first six chains are rewritten when the list of maps changes.
 const SERVICES: &str = "services";
@@ -75,449 +59,319 @@ impl RuleConfig {
     }
 }
 
-/// A transaction on one table.
-pub(crate) struct Transaction {
-    family: IpFamily,
-    table: Table,
-    batch: Batch,
+/// Creates the table, which must not exist, with its chains and the sets and rules that do not depend on Services.
+pub(crate) fn create_skeleton(table: &mut Transaction, ranges: &RuleConfig) {
+    table.push(NEW_TABLE, CREATE | libc::NLM_F_EXCL, |_| {});
+    for chain in
+        [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL, NODE_PORTS_LOOPBACK, REFUSE, SEND_REFUSAL]
+    {
+        table.regular_chain(chain);
+    }
+    // The stand-in comes second, so that it sees the packets that have just missed the main table.
+    let offset = i32::from(table.name != TABLE);
+    for (chain, kind, hook, priority) in [
+        (LOOPBACK_GUARD, "filter", libc::NF_INET_PRE_ROUTING, -300),
+        ("prerouting", "nat", libc::NF_INET_PRE_ROUTING, -100),
+        ("nat-output", "nat", libc::NF_INET_LOCAL_OUT, -100),
+        ("postrouting", "nat", libc::NF_INET_POST_ROUTING, 100),
+        ("input", "filter", libc::NF_INET_LOCAL_IN, 0),
+        ("forward", "filter", libc::NF_INET_FORWARD, 0),
+        ("output", "filter", libc::NF_INET_LOCAL_OUT, 0),
+    ] {
+        table.chain(chain, kind, hook, priority + offset);
+    }
+    let static_sets = [SetId::Hairpin, SetId::Refused, SetId::Dropped, SetId::Guarded, SetId::Allowed, SetId::Excluded];
+    static_sets.into_iter().for_each(|id| create_set(table, id));
+    affinity_map(table);
+    create_reserved_chain(table);
+    replace_reserved_rules(table, ranges);
+    loopback_rules(table);
+    for chain in ["prerouting", "nat-output"] {
+        table.rule(chain, |rule| rule.verdict(Verdict::Jump(SERVICES)));
+    }
+    if ranges.has_socket_match {
+        // A Service without endpoints must not reject traffic for a host listener on the same port.
+        table.decide("input", Verdict::Return, |rule| {
+            let frontend = load_frontend(rule, false);
+            rule.in_set(&SetId::Refused.to_string(), frontend);
+            rule.source_is_local(false);
+            rule.has_local_socket();
+        });
+    }
+    for chain in ["input", "forward", "output"] {
+        table.rule(chain, |rule| rule.verdict(Verdict::Jump(REFUSE)));
+    }
+    masquerade::write_rules(table, ranges);
+    reject_rules(table, ranges);
+    service_rules(table, &[], ranges);
 }
 
-impl Transaction {
-    /// Starts an empty transaction.
-    pub(crate) fn new(family: IpFamily, table: Table) -> Self {
-        Self { family, table, batch: nftables::begin() }
+/// Creates the chain of exemptions, which must not exist, ahead of the rules that redirect or reject.
+pub(super) fn create_reserved_chain(table: &mut Transaction) {
+    table.push(NEW_CHAIN, CREATE | libc::NLM_F_EXCL, |a| a.text(3, reserved::CHAIN));
+    create_set(table, SetId::Balancers);
+    for chain in [EXTERNAL, SEND_REFUSAL] {
+        table.prepend_rule(chain, |rule| rule.verdict(Verdict::Jump(reserved::CHAIN)));
     }
+    // The destination of a reply is a client's address and port, which a Service can name too.
+    table.prepend_rule(REFUSE, |rule| {
+        rule.has_state(ESTABLISHED_OR_RELATED);
+        rule.verdict(Verdict::Return);
+    });
+}
 
-    /// Returns the batch that commits the transaction.
-    pub(crate) fn finish(self) -> Batch {
-        nftables::end(self.batch)
-    }
+pub(super) fn replace_reserved_rules(table: &mut Transaction, ranges: &RuleConfig) {
+    table.push(DELETE_RULE, 0, |a| a.text(2, reserved::CHAIN));
+    reserved::write_rules(table, ranges);
+}
 
-    /// Returns a batch that the kernel validates and rolls back.
-    pub(crate) fn dry_run(mut self) -> Batch {
-        self.batch.acknowledge_last();
-        self.batch
-    }
+/// Keeps loopback addresses private to the host, although pod links that serve localhost have `route_localnet`.
+/// Replies pass, since they get their loopback address later, when NAT is reversed.
+fn loopback_rules(table: &mut Transaction) {
+    let loopback = table.family.loopback();
+    table.decide(LOOPBACK_GUARD, Verdict::Drop, |rule| {
+        rule.destination_in(loopback, true);
+        rule.is_pod_link(Meta::InputName);
+    });
+    table.decide(LOOPBACK_GUARD, Verdict::Drop, |rule| {
+        rule.source_in(loopback, true);
+        rule.is_pod_link(Meta::InputName);
+    });
+    // DNAT comes before routing, which would discard such a packet from another machine.
+    table.decide("prerouting", Verdict::Return, |rule| rule.destination_in(loopback, true));
+}
 
-    /// Deletes the table and its contents, if it exists.
-    pub(crate) fn delete_table(&mut self) {
-        self.push(NEW_TABLE, CREATE, |_| {}); // deleting a missing table would fail
-        self.push(DELETE_TABLE, 0, |_| {});
-    }
-
-    /// Creates the table, which must not exist, with its chains and the sets and rules that do not depend on Services.
-    pub(crate) fn create_skeleton(&mut self, ranges: &RuleConfig) {
-        self.push(NEW_TABLE, CREATE | libc::NLM_F_EXCL, |_| {});
-        for chain in [
-            SERVICES,
-            EXTERNAL,
-            EXTERNAL_LOCAL,
-            NODE_PORTS,
-            NODE_PORTS_LOCAL,
-            NODE_PORTS_LOOPBACK,
-            REFUSE,
-            SEND_REFUSAL,
-        ] {
-            self.chain(chain, None);
+/// Applies changes to the sets, and rewrites the dispatch rules if needed.
+pub(crate) fn apply(table: &mut Transaction, changes: &Changes, new: &Tables, ranges: &RuleConfig) {
+    changes.new_sets.iter().for_each(|id| create_set(table, *id));
+    changes.removed.iter().for_each(|(id, elements)| write_elements(table, DELETE_ELEMENT, *id, elements));
+    changes.added.iter().for_each(|(id, elements)| write_elements(table, NEW_ELEMENT, *id, elements));
+    if changes.rewrite_rules {
+        for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL, NODE_PORTS_LOOPBACK] {
+            table.push(DELETE_RULE, 0, |a| a.text(2, chain));
         }
-        for (chain, kind, hook, priority) in [
-            (LOOPBACK_GUARD, "filter", libc::NF_INET_PRE_ROUTING, -300),
-            ("prerouting", "nat", libc::NF_INET_PRE_ROUTING, -100),
-            ("nat-output", "nat", libc::NF_INET_LOCAL_OUT, -100),
-            ("postrouting", "nat", libc::NF_INET_POST_ROUTING, 100),
-            ("input", "filter", libc::NF_INET_LOCAL_IN, 0),
-            ("forward", "filter", libc::NF_INET_FORWARD, 0),
-            ("output", "filter", libc::NF_INET_LOCAL_OUT, 0),
-        ] {
-            self.chain(chain, Some((kind, hook as u32, priority + self.table.priority_offset)));
-        }
-        let static_sets =
-            [SetId::Hairpin, SetId::Refused, SetId::Dropped, SetId::Guarded, SetId::Allowed, SetId::Excluded];
-        static_sets.into_iter().for_each(|id| self.set(id));
-        self.affinity_map();
-        self.create_reserved_chain();
-        self.replace_reserved_rules(ranges);
-        self.loopback_rules();
-        for chain in ["prerouting", "nat-output"] {
-            self.rule(chain, |rule| rule.verdict(Verdict::Jump(SERVICES)));
-        }
-        if ranges.has_socket_match {
-            // A Service without endpoints must not reject traffic for a host listener on the same port.
-            self.rule("input", |rule| {
-                let frontend = load_frontend(rule, false);
-                rule.in_set(&SetId::Refused.to_string(), frontend);
-                rule.source_is_not_local();
-                rule.has_local_socket();
-                rule.verdict(Verdict::Return);
+        table.rule(EXTERNAL, |rule| rule.verdict(Verdict::Jump(reserved::CHAIN)));
+        service_rules(table, &new.dispatch_sets(), ranges);
+    }
+    for id in &changes.deleted_sets {
+        table.push(DELETE_SET, 0, |a| a.text(2, &id.to_string()));
+    }
+}
+
+/// Writes the service lookup rules: cluster IPs, then external IPs, then node ports.
+fn service_rules(table: &mut Transaction, sets: &[SetId], ranges: &RuleConfig) {
+    let loopback = table.family.loopback();
+    dispatch(table, SERVICES, sets, TrafficClass::Internal, false);
+    for id in sets {
+        if let SetId::Slots { class: TrafficClass::AllPorts, count, .. } = *id {
+            table.rule(SERVICES, |rule| {
+                rule.destination_address(REGISTER);
+                let slot = rule.after_addresses(1);
+                rule.random(slot, count);
+                rule.look_up(&id.to_string(), REGISTER, slot + 1);
+                rule.dnat_address(slot + 1);
             });
         }
-        for chain in ["input", "forward", "output"] {
-            self.rule(chain, |rule| rule.verdict(Verdict::Jump(REFUSE)));
-        }
-        masquerade::write_rules(self, ranges);
-        self.reject_rules(ranges);
-        self.service_rules(&[], ranges);
     }
-
-    /// Creates the chain of exemptions, which must not exist, ahead of the rules that redirect or reject.
-    pub(super) fn create_reserved_chain(&mut self) {
-        self.push(NEW_CHAIN, CREATE | libc::NLM_F_EXCL, |a| a.text(3, reserved::CHAIN));
-        self.set(SetId::Balancers);
-        for chain in [EXTERNAL, SEND_REFUSAL] {
-            self.add_rule(chain, PREPEND, |rule| rule.verdict(Verdict::Jump(reserved::CHAIN)));
+    table.rule(SERVICES, |rule| rule.verdict(Verdict::Jump(EXTERNAL)));
+    table.decide(SERVICES, Verdict::Jump(NODE_PORTS), |rule| {
+        ranges.skip_dns(rule);
+        // IPv6 has no `route_localnet`. A client of localhost is refused, and tries IPv4.
+        if ranges.family() == IpFamily::V6 {
+            rule.destination_in(loopback, false);
         }
-        // The destination of a reply is a client's address and port, which a Service can name too.
-        self.add_rule(REFUSE, PREPEND, |rule| {
-            rule.has_state(ESTABLISHED_OR_RELATED);
-            rule.verdict(Verdict::Return);
+        rule.destination_is_local(true);
+        let frontend = load_frontend(rule, false);
+        rule.not_in_set(&SetId::Excluded.to_string(), frontend);
+    });
+    guard_rules(table, ranges);
+    table.decide(NODE_PORTS, Verdict::Jump(NODE_PORTS_LOOPBACK), |rule| rule.source_in(loopback, true));
+    dispatch(table, NODE_PORTS_LOOPBACK, sets, TrafficClass::Loopback, true);
+    for (chain, local, any_address) in [(EXTERNAL, EXTERNAL_LOCAL, false), (NODE_PORTS, NODE_PORTS_LOCAL, true)] {
+        // Traffic from pods and from the node itself counts as internal, and may reach any endpoint.
+        table.decide(chain, Verdict::Jump(local), |rule| {
+            rule.source_in(ranges.cluster, false);
+            rule.source_is_local(false);
+        });
+        dispatch(table, local, sets, TrafficClass::ExternalLocal, any_address);
+        table.decide(local, Verdict::Drop, |rule| {
+            let frontend = load_frontend(rule, any_address);
+            rule.in_set(&SetId::Dropped.to_string(), frontend);
+        });
+        dispatch(table, chain, sets, TrafficClass::Pods, any_address);
+        dispatch(table, chain, sets, TrafficClass::External, any_address);
+    }
+}
+
+/// Writes the rules that exempt host listeners and enforce `loadBalancerSourceRanges`.
+fn guard_rules(table: &mut Transaction, ranges: &RuleConfig) {
+    if ranges.has_socket_match {
+        // Host listeners on a node address, such as sshd, take precedence over Services.
+        table.decide(EXTERNAL, Verdict::Return, |rule| {
+            rule.source_is_local(false);
+            rule.destination_is_local(true);
+            rule.has_local_socket();
         });
     }
-
-    pub(super) fn replace_reserved_rules(&mut self, ranges: &RuleConfig) {
-        self.push(DELETE_RULE, 0, |a| a.text(2, reserved::CHAIN));
-        reserved::write_rules(self, ranges);
+    for (chain, any_address) in [(EXTERNAL, false), (NODE_PORTS, true)] {
+        table.decide(chain, Verdict::Drop, |rule| {
+            rule.source_address(REGISTER);
+            let frontend = load_frontend(rule, any_address);
+            rule.in_set(&SetId::Guarded.to_string(), frontend);
+            rule.not_in_set(&SetId::Allowed.to_string(), REGISTER);
+        });
     }
+}
 
-    /// Keeps loopback addresses private to the host, although pod links that serve localhost have `route_localnet`.
-    /// Replies pass, since they get their loopback address later, when NAT is reversed.
-    fn loopback_rules(&mut self) {
-        let loopback = self.family.loopback();
-        self.rule(LOOPBACK_GUARD, |rule| {
-            rule.destination_in(loopback, true);
+/// Writes the map lookup rules for one traffic class. The registers hold, in order: client address, service
+/// address, protocol, port, slot or endpoint tag, and endpoint. Consecutive registers form the concatenated keys.
+/// IPv6 needs all of them, so a register is reused as scratch space before or after its turn.
+fn dispatch(table: &mut Transaction, chain: &str, sets: &[SetId], selected: TrafficClass, any_address: bool) {
+    let words = table.family.bytes() / 4;
+    let frontend = REGISTER + words;
+    let slot = frontend + words + 2;
+    let target = slot + 1;
+    let mark = |rule: &mut Rule<'_, '_>| {
+        if matches!(selected, TrafficClass::External | TrafficClass::Loopback) {
+            rule.change_mark(MASQUERADE_MARK, true, REGISTER);
+        }
+    };
+    let load_client = |rule: &mut Rule<'_, '_>| {
+        // The replies to another node's pod might not return through this node.
+        if selected == TrafficClass::Pods {
             rule.is_pod_link(Meta::InputName);
-            rule.verdict(Verdict::Drop);
-        });
-        self.rule(LOOPBACK_GUARD, |rule| {
-            rule.source_in(loopback, true);
-            rule.is_pod_link(Meta::InputName);
-            rule.verdict(Verdict::Drop);
-        });
-        // DNAT comes before routing, which would discard such a packet from another machine.
-        self.rule("prerouting", |rule| {
-            rule.destination_in(loopback, true);
-            rule.verdict(Verdict::Return);
-        });
+            rule.name_is(Meta::InputKind, "veth", true);
+        }
+        rule.source_address(REGISTER);
+    };
+    // The looked-up tag is passed through the packet mark, which is restored immediately. `nft` 1.0.6, even `nft
+    // list tables`, aborts on a rule that uses a map result in a key or writes it to a map, because it does not
+    // know the result's length. No expression between the two steps can end the rule.
+    let tag = |rule: &mut Rule<'_, '_>, map: &str, from: u32| {
+        rule.look_up(map, from, slot);
+        rule.meta(Meta::Mark, target);
+        rule.set_mark(slot);
+        rule.meta(Meta::Mark, slot);
+        rule.set_mark(target);
+    };
+    // A client with affinity to an endpoint that still exists is sent there.
+    for id in sets {
+        if let SetId::Sticky { class: front, affinity } = *id
+            && front == selected
+        {
+            table.rule(chain, |rule| {
+                load_client(rule);
+                load_frontend(rule, any_address);
+                tag(rule, AFFINITY_MAP, REGISTER);
+                rule.look_up(&id.to_string(), frontend, target);
+                rule.update_element(AFFINITY_MAP, REGISTER, slot, affinity);
+                mark(rule);
+                rule.dnat(target, target + words);
+            });
+        }
     }
-
-    /// Applies changes to the sets, and rewrites the dispatch rules if needed.
-    pub(crate) fn apply(&mut self, changes: &Changes, new: &Tables, ranges: &RuleConfig) {
-        changes.new_sets.iter().for_each(|id| self.set(*id));
-        changes.removed.iter().for_each(|(id, elements)| self.elements(DELETE_ELEMENT, *id, elements));
-        changes.added.iter().for_each(|(id, elements)| self.elements(NEW_ELEMENT, *id, elements));
-        if changes.rewrite_rules {
-            for chain in [SERVICES, EXTERNAL, EXTERNAL_LOCAL, NODE_PORTS, NODE_PORTS_LOCAL, NODE_PORTS_LOOPBACK] {
-                self.push(DELETE_RULE, 0, |a| a.text(2, chain));
-            }
-            self.rule(EXTERNAL, |rule| rule.verdict(Verdict::Jump(reserved::CHAIN)));
-            self.service_rules(&new.dispatch_sets(), ranges);
-        }
-        for id in &changes.deleted_sets {
-            self.push(DELETE_SET, 0, |a| a.text(2, &id.to_string()));
+    for id in sets {
+        if let SetId::Slots { class: front, count, affinity } = *id
+            && front == selected
+        {
+            table.rule(chain, |rule| {
+                load_client(rule);
+                load_frontend(rule, any_address);
+                rule.random(slot, count);
+                if let Some(affinity) = affinity {
+                    tag(rule, &id.to_string(), frontend);
+                    rule.look_up(&SetId::Sticky { class: front, affinity }.to_string(), frontend, target);
+                    rule.delete_element(AFFINITY_MAP, REGISTER, slot); // any existing entry refers to a removed endpoint
+                    rule.update_element(AFFINITY_MAP, REGISTER, slot, affinity);
+                } else {
+                    rule.look_up(&id.to_string(), frontend, target);
+                }
+                mark(rule);
+                rule.dnat(target, target + words);
+            });
         }
     }
+}
 
-    /// Writes the service lookup rules: cluster IPs, then external IPs, then node ports.
-    fn service_rules(&mut self, sets: &[SetId], ranges: &RuleConfig) {
-        let loopback = self.family.loopback();
-        self.dispatch(SERVICES, sets, TrafficClass::Internal, false);
-        for id in sets {
-            if let SetId::Slots { class: TrafficClass::AllPorts, count, .. } = *id {
-                self.rule(SERVICES, |rule| {
-                    rule.destination_address(REGISTER);
-                    let slot = rule.after_addresses(1);
-                    rule.random(slot, count);
-                    rule.look_up(&id.to_string(), REGISTER, slot + 1);
-                    rule.dnat_address(slot + 1);
-                });
-            }
-        }
-        self.rule(SERVICES, |rule| rule.verdict(Verdict::Jump(EXTERNAL)));
-        self.rule(SERVICES, |rule| {
+/// Rejects Service traffic that was not redirected. It has no endpoint, and should fail fast instead of timing out.
+fn reject_rules(table: &mut Transaction, ranges: &RuleConfig) {
+    table.decide(REFUSE, Verdict::Return, |rule| rule.has_dnat_status());
+    let matchers: [&dyn Fn(&mut Rule<'_, '_>); 4] = [
+        // Other ports of an announced load balancer address.
+        &|rule| rule.name_is(Meta::OutputName, super::SERVICE_LINK, true),
+        &|rule| {
+            rule.destination_in(ranges.services, true);
             ranges.skip_dns(rule);
-            // IPv6 has no `route_localnet`. A client of localhost is refused, and tries IPv4.
-            if ranges.family() == IpFamily::V6 {
-                rule.destination_in(loopback, false);
-            }
-            rule.destination_is_local();
+        },
+        &|rule| {
+            let frontend = load_frontend(rule, false);
+            rule.in_set(&SetId::Refused.to_string(), frontend);
+        },
+        &|rule| {
+            rule.destination_in(ranges.family().loopback(), false);
+            ranges.skip_dns(rule);
+            rule.destination_is_local(true);
             let frontend = load_frontend(rule, false);
             rule.not_in_set(&SetId::Excluded.to_string(), frontend);
-            rule.verdict(Verdict::Jump(NODE_PORTS));
-        });
-        self.guard_rules(ranges);
-        self.rule(NODE_PORTS, |rule| {
-            rule.source_in(loopback, true);
-            rule.verdict(Verdict::Jump(NODE_PORTS_LOOPBACK));
-        });
-        self.dispatch(NODE_PORTS_LOOPBACK, sets, TrafficClass::Loopback, true);
-        for (chain, local, any_address) in [(EXTERNAL, EXTERNAL_LOCAL, false), (NODE_PORTS, NODE_PORTS_LOCAL, true)] {
-            // Traffic from pods and from the node itself counts as internal, and may reach any endpoint.
-            self.rule(chain, |rule| {
-                rule.source_in(ranges.cluster, false);
-                rule.source_is_not_local();
-                rule.verdict(Verdict::Jump(local));
-            });
-            self.dispatch(local, sets, TrafficClass::ExternalLocal, any_address);
-            self.rule(local, |rule| {
-                let frontend = load_frontend(rule, any_address);
-                rule.in_set(&SetId::Dropped.to_string(), frontend);
-                rule.verdict(Verdict::Drop);
-            });
-            self.dispatch(chain, sets, TrafficClass::Pods, any_address);
-            self.dispatch(chain, sets, TrafficClass::External, any_address);
-        }
+            let frontend = load_frontend(rule, true);
+            rule.in_set(&SetId::Refused.to_string(), frontend);
+        },
+    ];
+    for matcher in matchers {
+        table.decide(REFUSE, Verdict::Jump(SEND_REFUSAL), matcher);
     }
+    table.rule(SEND_REFUSAL, |rule| rule.reject_with_tcp_reset());
+    table.rule(SEND_REFUSAL, |rule| rule.reject_with_icmp());
+}
 
-    /// Writes the rules that exempt host listeners and enforce `loadBalancerSourceRanges`.
-    fn guard_rules(&mut self, ranges: &RuleConfig) {
-        if ranges.has_socket_match {
-            // Host listeners on a node address, such as sshd, take precedence over Services.
-            self.rule(EXTERNAL, |rule| {
-                rule.source_is_not_local();
-                rule.destination_is_local();
-                rule.has_local_socket();
-                rule.verdict(Verdict::Return);
-            });
+fn create_set(table: &mut Transaction, id: SetId) {
+    let (key, value): (&[Field], &[Field]) = match id {
+        SetId::Slots { class: TrafficClass::AllPorts, .. } => (&[Address, Number], &[Address]),
+        SetId::Slots { affinity: None, .. } => (&[Address, Protocol, Port, Number], &[Address, Port]),
+        SetId::Slots { affinity: Some(_), .. } => (&[Address, Protocol, Port, Number], &[Number]),
+        SetId::Sticky { .. } => (&[Address, Protocol, Port, Number], &[Address, Port]),
+        SetId::Hairpin => (&[Address, Address], &[]),
+        SetId::Refused | SetId::Dropped | SetId::Guarded | SetId::Excluded | SetId::Balancers => {
+            (&[Address, Protocol, Port], &[])
         }
-        for (chain, any_address) in [(EXTERNAL, false), (NODE_PORTS, true)] {
-            self.rule(chain, |rule| {
-                rule.source_address(REGISTER);
-                let frontend = load_frontend(rule, any_address);
-                rule.in_set(&SetId::Guarded.to_string(), frontend);
-                rule.not_in_set(&SetId::Allowed.to_string(), REGISTER);
-                rule.verdict(Verdict::Drop);
-            });
-        }
-    }
+        SetId::Allowed => (&[Address, Address, Protocol, Port], &[]),
+    };
+    let flags = if id == SetId::Allowed { libc::NFT_SET_INTERVAL | CONCATENATED } else { 0 };
+    table.set(&id.to_string(), flags, key, value);
+}
 
-    /// Writes the map lookup rules for one traffic class. The registers hold, in order: client address, service
-    /// address, protocol, port, slot or endpoint tag, and endpoint. Consecutive registers form the concatenated keys.
-    /// IPv6 needs all of them, so a register is reused as scratch space before or after its turn.
-    fn dispatch(&mut self, chain: &str, sets: &[SetId], selected: TrafficClass, any_address: bool) {
-        let words = self.family.bytes() / 4;
-        let frontend = REGISTER + words;
-        let slot = frontend + words + 2;
-        let target = slot + 1;
-        let mark = |rule: &mut Rule<'_, '_>| {
-            if matches!(selected, TrafficClass::External | TrafficClass::Loopback) {
-                rule.change_mark(MASQUERADE_MARK, true, REGISTER);
+/// Creates the session affinity map: client address, service address, protocol and port → endpoint tag. Rules add
+/// its elements, which expire.
+fn affinity_map(table: &mut Transaction) {
+    const TIMEOUT_AND_DYNAMIC: i32 = 0x10 | 0x20;
+    table.set(AFFINITY_MAP, TIMEOUT_AND_DYNAMIC, &[Address, Address, Protocol, Port], &[Number]);
+}
+
+fn write_elements(table: &mut Transaction, kind: u16, id: SetId, elements: &[(Element, Option<Target>)]) {
+    let value_bytes = |target: &Target| match id {
+        SetId::Slots { class: TrafficClass::AllPorts, .. } => octets(target.address),
+        SetId::Slots { affinity: Some(_), .. } => target.tag().to_ne_bytes().to_vec(),
+        _ => target_bytes(target),
+    };
+    table.elements(kind, &id.to_string(), elements, |list, (element, target)| {
+        list.nest(1, |a| {
+            a.nest(1, |a| a.put(1, &key_bytes(element)));
+            if let Element::Clients(range, frontend) = element {
+                a.nest(10, |a| a.put(1, &client_bytes(last_address(*range), frontend)));
             }
-        };
-        let load_client = |rule: &mut Rule<'_, '_>| {
-            // The replies to another node's pod might not return through this node.
-            if selected == TrafficClass::Pods {
-                rule.is_pod_link(Meta::InputName);
-                masquerade::is_veth(rule, Meta::InputKind);
-            }
-            rule.source_address(REGISTER);
-        };
-        // The looked-up tag is passed through the packet mark, which is restored immediately. `nft` 1.0.6, even `nft
-        // list tables`, aborts on a rule that uses a map result in a key or writes it to a map, because it does not
-        // know the result's length. No expression between the two steps can end the rule.
-        let tag = |rule: &mut Rule<'_, '_>, map: &str, from: u32| {
-            rule.look_up(map, from, slot);
-            rule.meta(Meta::Mark, target);
-            rule.set_mark(slot);
-            rule.meta(Meta::Mark, slot);
-            rule.set_mark(target);
-        };
-        // A client with affinity to an endpoint that still exists is sent there.
-        for id in sets {
-            if let SetId::Sticky { class: front, affinity } = *id
-                && front == selected
-            {
-                self.rule(chain, |rule| {
-                    load_client(rule);
-                    load_frontend(rule, any_address);
-                    tag(rule, AFFINITY_MAP, REGISTER);
-                    rule.look_up(&id.to_string(), frontend, target);
-                    rule.update_element(AFFINITY_MAP, REGISTER, slot, affinity);
-                    mark(rule);
-                    rule.dnat(target, target + words);
-                });
-            }
-        }
-        for id in sets {
-            if let SetId::Slots { class: front, count, affinity } = *id
-                && front == selected
-            {
-                self.rule(chain, |rule| {
-                    load_client(rule);
-                    load_frontend(rule, any_address);
-                    rule.random(slot, count);
-                    if let Some(affinity) = affinity {
-                        tag(rule, &id.to_string(), frontend);
-                        rule.look_up(&SetId::Sticky { class: front, affinity }.to_string(), frontend, target);
-                        rule.delete_element(AFFINITY_MAP, REGISTER, slot); // any existing entry refers to a removed endpoint
-                        rule.update_element(AFFINITY_MAP, REGISTER, slot, affinity);
-                    } else {
-                        rule.look_up(&id.to_string(), frontend, target);
-                    }
-                    mark(rule);
-                    rule.dnat(target, target + words);
-                });
-            }
-        }
-    }
-
-    /// Rejects Service traffic that was not redirected. It has no endpoint, and should fail fast instead of timing out.
-    fn reject_rules(&mut self, ranges: &RuleConfig) {
-        self.rule(REFUSE, |rule| {
-            rule.has_dnat_status();
-            rule.verdict(Verdict::Return);
-        });
-        let matchers: [&dyn Fn(&mut Rule<'_, '_>); 4] = [
-            // Other ports of an announced load balancer address.
-            &|rule| {
-                rule.meta(Meta::OutputName, REGISTER);
-                rule.compare(REGISTER, true, &interface_name(super::SERVICE_LINK));
-            },
-            &|rule| {
-                rule.destination_in(ranges.services, true);
-                ranges.skip_dns(rule);
-            },
-            &|rule| {
-                let frontend = load_frontend(rule, false);
-                rule.in_set(&SetId::Refused.to_string(), frontend);
-            },
-            &|rule| {
-                rule.destination_in(ranges.family().loopback(), false);
-                ranges.skip_dns(rule);
-                rule.destination_is_local();
-                let frontend = load_frontend(rule, false);
-                rule.not_in_set(&SetId::Excluded.to_string(), frontend);
-                let frontend = load_frontend(rule, true);
-                rule.in_set(&SetId::Refused.to_string(), frontend);
-            },
-        ];
-        for matcher in matchers {
-            self.rule(REFUSE, |rule| {
-                matcher(rule);
-                rule.verdict(Verdict::Jump(SEND_REFUSAL));
-            });
-        }
-        self.rule(SEND_REFUSAL, |rule| rule.reject_with_tcp_reset());
-        self.rule(SEND_REFUSAL, |rule| rule.reject_with_icmp());
-    }
-
-    /// Adds a message. The first attribute of every message type is the table name.
-    fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Attributes<'_>)) {
-        nftables::push(&mut self.batch, (self.family as u8, self.table.name), kind, flags, fill);
-    }
-
-    fn chain(&mut self, name: &str, hook: Option<(&str, u32, i32)>) {
-        self.push(NEW_CHAIN, CREATE, |a| {
-            a.text(3, name);
-            if let Some((kind, hook, priority)) = hook {
-                a.nest(4, |a| {
-                    a.number_be(1, hook);
-                    a.number_be(2, priority as u32);
-                });
-                a.number_be(5, 1); // policy accept
-                a.text(7, kind);
+            if let Some(target) = target.filter(|_| kind == NEW_ELEMENT) {
+                a.nest(2, |a| a.put(1, &value_bytes(&target)));
             }
         });
-    }
-
-    pub(super) fn rule(&mut self, chain: &str, fill: impl FnOnce(&mut Rule<'_, '_>)) {
-        self.add_rule(chain, APPEND, fill);
-    }
-
-    fn add_rule(&mut self, chain: &str, position: i32, fill: impl FnOnce(&mut Rule<'_, '_>)) {
-        let family = self.family;
-        self.push(NEW_RULE, position, |a| {
-            a.text(2, chain);
-            a.nest(4, |a| fill(&mut Rule(a, family)));
-        });
-    }
-
-    fn set(&mut self, id: SetId) {
-        let (key, value): (&[Field], &[Field]) = match id {
-            SetId::Slots { class: TrafficClass::AllPorts, .. } => (&[Address, Number], &[Address]),
-            SetId::Slots { affinity: None, .. } => (&[Address, Protocol, Port, Number], &[Address, Port]),
-            SetId::Slots { affinity: Some(_), .. } => (&[Address, Protocol, Port, Number], &[Number]),
-            SetId::Sticky { .. } => (&[Address, Protocol, Port, Number], &[Address, Port]),
-            SetId::Hairpin => (&[Address, Address], &[]),
-            SetId::Refused | SetId::Dropped | SetId::Guarded | SetId::Excluded | SetId::Balancers => {
-                (&[Address, Protocol, Port], &[])
-            }
-            SetId::Allowed => (&[Address, Address, Protocol, Port], &[]),
-        };
-        let flags = if id == SetId::Allowed { INTERVAL_SET_FLAGS } else { 0 };
-        self.create_set(&id.to_string(), flags, key, value);
-    }
-
-    /// Creates the session affinity map: client address, service address, protocol and port → endpoint tag. Rules add
-    /// its elements, which expire.
-    fn affinity_map(&mut self) {
-        const TIMEOUT_AND_DYNAMIC: u32 = 0x10 | 0x20;
-        self.create_set(AFFINITY_MAP, TIMEOUT_AND_DYNAMIC, &[Address, Address, Protocol, Port], &[Number]);
-    }
-
-    /// Creates a set, or a map if `value` is not empty.
-    fn create_set(&mut self, name: &str, flags: u32, key: &[Field], value: &[Field]) {
-        const IS_MAP: u32 = 8;
-        let family = self.family;
-        let describe = |a: &mut Attributes<'_>, attribute: u16, fields: &[Field]| {
-            let (kind, length) = Field::concatenate(fields, family);
-            a.number_be(attribute, kind);
-            a.number_be(attribute + 1, length);
-        };
-        let flags = if value.is_empty() { flags } else { flags | IS_MAP };
-        // The kernel requires a set ID for references within a transaction, although the rules use names.
-        let identifier = self.batch.len();
-        self.push(NEW_SET, CREATE, |a| {
-            a.text(2, name);
-            a.number_be(3, flags);
-            describe(a, 4, key);
-            if !value.is_empty() {
-                describe(a, 6, value);
-            }
-            if flags & INTERVAL_SET_FLAGS != 0 {
-                // Concatenated intervals need the length of each field.
-                a.nest(9, |a| {
-                    a.nest(2, |a| key.iter().for_each(|part| a.nest(1, |a| a.number_be(1, part.length(family)))));
-                });
-            }
-            a.number_be(10, identifier);
-        });
-    }
-
-    fn elements(&mut self, kind: u16, id: SetId, elements: &[(Element, Option<Target>)]) {
-        let flags = if kind == NEW_ELEMENT { CREATE } else { 0 };
-        let name = id.to_string();
-        let value_bytes = |target: &Target| match id {
-            SetId::Slots { class: TrafficClass::AllPorts, .. } => octets(target.address),
-            SetId::Slots { affinity: Some(_), .. } => target.tag().to_ne_bytes().to_vec(),
-            _ => target_bytes(target),
-        };
-        for chunk in elements.chunks(MAX_ELEMENTS_PER_MESSAGE) {
-            self.push(kind, flags, |a| {
-                a.text(2, &name);
-                a.nest(3, |a| {
-                    for (element, target) in chunk {
-                        a.nest(1, |a| {
-                            a.nest(1, |a| a.put(1, &key_bytes(element)));
-                            if let Element::Clients(range, frontend) = element {
-                                a.nest(10, |a| a.put(1, &client_bytes(last_address(*range), frontend)));
-                            }
-                            if let Some(target) = target.filter(|_| kind == NEW_ELEMENT) {
-                                a.nest(2, |a| a.put(1, &value_bytes(&target)));
-                            }
-                        });
-                    }
-                });
-            });
-        }
-    }
+    });
 }
 
 /// Returns a transaction that replaces the whole table.
-pub(crate) fn replace_all(table: Table, tables: &Tables, ranges: &RuleConfig) -> Batch {
-    let mut transaction = Transaction::new(ranges.family(), table);
-    transaction.delete_table();
-    transaction.create_skeleton(ranges);
-    transaction.apply(&Tables::default().changes_to(tables), tables, ranges);
-    transaction.finish()
+pub(crate) fn replace_all(name: &'static str, tables: &Tables, ranges: &RuleConfig) -> Transaction {
+    let mut table = Transaction::deleting(ranges.family(), name);
+    create_skeleton(&mut table, ranges);
+    apply(&mut table, &Tables::default().changes_to(tables), tables, ranges);
+    table
 }
 
 /// Loads the destination address, protocol and port after the room for a client's address. Returns their first register.
@@ -583,7 +437,7 @@ mod tests {
                 reserved: Reserved::default(),
                 has_socket_match,
             };
-            let batch = replace_all(TABLE, &Tables::default(), &ranges);
+            let batch = replace_all(TABLE, &Tables::default(), &ranges).batch;
             let uses_socket = batch.bytes().windows(7).any(|bytes| bytes == b"socket\0");
             assert_eq!(uses_socket, has_socket_match);
         }

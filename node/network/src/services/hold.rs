@@ -15,15 +15,15 @@ use tokio::time::Instant;
 use crate::IpFamily;
 use crate::family::single;
 use crate::netlink::{Batch, Socket, first_error};
-use crate::nftables::expressions::{Meta, REGISTER, Rule};
-use crate::nftables::{DELETE_RULE, IP, NEW_TABLE, Transaction};
+use crate::nftables::expressions::{REGISTER, Rule};
+use crate::nftables::{DELETE_RULE, Transaction};
 use crate::service_cache::{Protocol, Service, ServiceCache};
 
 /// The longest hold.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Limit for the queued packets. Further ones are dropped, and their clients send them again.
 const MAX_PACKETS: u32 = 4096;
-const TABLE: (u8, &str) = (IP, "corten-hold");
+const TABLE: &str = "corten-hold";
 const CHAINS: [(&str, i32); 2] = [("prerouting", libc::NF_INET_PRE_ROUTING), ("output", libc::NF_INET_LOCAL_OUT)];
 /// Before connection tracking.
 const PRIORITY: i32 = -310;
@@ -106,34 +106,28 @@ impl Queue {
 
 /// Removes the table, if it exists.
 pub(super) fn delete(socket: &Socket) -> io::Result<()> {
-    let mut table = Transaction::new(TABLE);
-    table.delete();
-    table.commit(socket)
+    Transaction::deleting(IpFamily::V4, TABLE).commit(socket)
 }
 
 fn write(socket: &Socket, held: &Destinations, queue: fn(&mut Rule<'_, '_>)) -> io::Result<()> {
     const FLAGS_OFFSET: u32 = 13;
     const SYN: u8 = 0x02;
     const ACK: u8 = 0x10;
-    let mut table = Transaction::new(TABLE);
-    table.push(NEW_TABLE, libc::NLM_F_CREATE, |_| {});
+    let mut table = Transaction::new(IpFamily::V4, TABLE);
+    table.create();
     for (chain, hook) in CHAINS {
         table.chain(chain, "filter", hook, PRIORITY);
         table.push(DELETE_RULE, 0, |a| a.text(2, chain));
         for (address, port) in held {
             table.rule(chain, |rule| {
-                rule.meta(Meta::Protocol, REGISTER);
-                rule.compare(REGISTER, true, &[Protocol::Tcp as u8]);
+                rule.protocol_is(Protocol::Tcp);
                 rule.payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER as u32, FLAGS_OFFSET, 1, REGISTER);
                 rule.bitwise(REGISTER, &[SYN | ACK, 0, 0, 0], &[0; 4]);
                 rule.compare(REGISTER, true, &[SYN]);
-                if let Some(port) = port {
-                    rule.destination_port(REGISTER);
-                    rule.compare(REGISTER, true, &port.to_be_bytes());
-                }
+                port.iter().for_each(|port| rule.destination_port_is(*port));
                 match address {
                     Some(address) => rule.destination_in(single(*address), true),
-                    None => rule.destination_is_local(),
+                    None => rule.destination_is_local(true),
                 }
                 queue(rule);
             });

@@ -1,7 +1,8 @@
 //! The source NAT rules, which make replies return the way the request came. Traffic between pods keeps its addresses.
 
-use super::encode::{RuleConfig, Transaction};
-use crate::nftables::expressions::{Meta, REGISTER, Rule, Verdict};
+use super::encode::RuleConfig;
+use crate::nftables::Transaction;
+use crate::nftables::expressions::{Meta, REGISTER, Verdict};
 
 /// Packet mark bit that requests masquerading; the same as kube-proxy's.
 pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
@@ -30,10 +31,9 @@ pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
     });
     // The remaining rules are for clients other than pods that reach an endpoint on another machine through a cluster
     // IP. That endpoint would reply to the client directly: outside the overlay, or without passing this node.
-    transaction.rule(CHAIN, |rule| {
+    transaction.decide(CHAIN, Verdict::Return, |rule| {
         rule.is_pod_link(Meta::OutputName);
-        is_veth(rule, Meta::OutputKind);
-        rule.verdict(Verdict::Return);
+        rule.name_is(Meta::OutputKind, "veth", true); // unlike the overlay's link
     });
     transaction.rule(CHAIN, |rule| {
         rule.has_dnat_status();
@@ -45,19 +45,7 @@ pub(super) fn write_rules(transaction: &mut Transaction, ranges: &RuleConfig) {
         rule.has_dnat_status();
         rule.source_in(ranges.cluster, false);
         rule.original_destination_in(ranges.services, true);
-        rule.meta(Meta::OutputName, REGISTER);
-        rule.compare(REGISTER, false, &interface_name("lo"));
+        rule.name_is(Meta::OutputName, "lo", false);
         rule.masquerade();
     });
-}
-
-/// Pads an interface name or kind to the length that the kernel compares.
-pub(crate) fn interface_name(name: &str) -> [u8; libc::IFNAMSIZ] {
-    std::array::from_fn(|index| name.as_bytes().get(index).copied().unwrap_or(0))
-}
-
-/// Ends the rule unless the input (or output) interface is a veth, unlike the overlay's.
-pub(super) fn is_veth(rule: &mut Rule<'_, '_>, kind: Meta) {
-    rule.meta(kind, REGISTER);
-    rule.compare(REGISTER, true, &interface_name("veth"));
 }

@@ -27,7 +27,7 @@ use corten_client::Key;
 pub(crate) use self::conntrack::{Tuple, delete_entries};
 pub(crate) use self::encode::RuleConfig;
 use self::encode::{STAND_IN, TABLE};
-pub(crate) use self::masquerade::{MASQUERADE_MARK, interface_name};
+pub(crate) use self::masquerade::MASQUERADE_MARK;
 use self::plan::Node;
 use self::planner::{Owner, Planner, Update};
 pub(crate) use self::reconcile::run;
@@ -35,11 +35,12 @@ use self::reserved::Reserved;
 use self::tables::Tables;
 use crate::host::SERVICE_LINK;
 use crate::host_port::HostPorts;
-use crate::netlink::{Batch, Message, Socket};
+use crate::netlink::{Message, Socket};
+use crate::nftables::Transaction;
 use crate::service_cache::ServiceCache;
 use crate::{Config, IpFamily, Problem, Range, nftables, routing};
 
-const TABLES: [&str; 2] = [STAND_IN.name, TABLE.name];
+const TABLES: [&str; 2] = [STAND_IN, TABLE];
 
 /// Keeps the nftables tables in sync with the service cache.
 pub(crate) struct ServiceProxy {
@@ -183,10 +184,8 @@ impl FamilyTable {
     /// and would be rejected, so a temporary stand-in table with the same rules covers the gap.
     fn replace(&mut self, socket: &Socket, tables: &Tables) -> io::Result<()> {
         commit_all(socket, &mut self.ranges, |ranges| encode::replace_all(STAND_IN, tables, ranges))?;
-        socket.commit(&encode::replace_all(TABLE, tables, &self.ranges))?;
-        let mut transaction = encode::Transaction::new(self.node.family, STAND_IN);
-        transaction.delete_table();
-        socket.commit(&transaction.finish())
+        encode::replace_all(TABLE, tables, &self.ranges).commit(socket)?;
+        Transaction::deleting(self.node.family, STAND_IN).commit(socket)
     }
 }
 
@@ -212,10 +211,7 @@ pub(crate) fn check_support(cluster: Range) -> io::Result<()> {
     let mut planner = Planner::default();
     planner.set_claims(Owner::Pod(String::new()), host_ports::claims(cluster.0, &[port]));
     let tables = planner.update(false, |_| BTreeSet::new()).new;
-    let mut transaction = encode::Transaction::new(ranges.family(), encode::DRY_RUN);
-    transaction.create_skeleton(&ranges);
-    transaction.apply(&Tables::default().changes_to(&tables), &tables, &ranges);
-    Socket::netfilter()?.commit(&transaction.dry_run())
+    encode::replace_all(encode::DRY_RUN, &tables, &ranges).dry_run(&Socket::netfilter()?)
 }
 
 /// Describes a failure to write the table.
@@ -245,9 +241,9 @@ fn commit_changes(socket: &Socket, old: &Tables, new: &Tables, ranges: &RuleConf
     if changes.is_empty() {
         return Ok(());
     }
-    let mut transaction = encode::Transaction::new(ranges.family(), TABLE);
-    transaction.apply(&changes, new, ranges);
-    socket.commit(&transaction.finish())
+    let mut transaction = Transaction::new(ranges.family(), TABLE);
+    encode::apply(&mut transaction, &changes, new, ranges);
+    transaction.commit(socket)
 }
 
 /// Creates the tables if they are missing, so that pods have masquerading before the first Service is synced.
@@ -258,9 +254,9 @@ pub(crate) fn open(config: &Config) -> io::Result<()> {
 
 fn open_table(mut ranges: RuleConfig) -> io::Result<()> {
     let skeleton = |ranges: &RuleConfig| {
-        let mut transaction = encode::Transaction::new(ranges.family(), TABLE);
-        transaction.create_skeleton(ranges);
-        transaction.finish()
+        let mut transaction = Transaction::new(ranges.family(), TABLE);
+        encode::create_skeleton(&mut transaction, ranges);
+        transaction
     };
     let socket = Socket::netfilter()?;
     match commit_all(&socket, &mut ranges, skeleton) {
@@ -276,23 +272,23 @@ fn open_table(mut ranges: RuleConfig) -> io::Result<()> {
 }
 
 fn update_exemptions(socket: &Socket, ranges: &RuleConfig) -> io::Result<()> {
-    let batch = |lacks_chain: bool| {
-        let mut transaction = encode::Transaction::new(ranges.family(), TABLE);
+    let commit = |lacks_chain: bool| {
+        let mut transaction = Transaction::new(ranges.family(), TABLE);
         if lacks_chain {
-            transaction.create_reserved_chain();
+            encode::create_reserved_chain(&mut transaction);
         }
-        transaction.replace_reserved_rules(ranges);
-        transaction.finish()
+        encode::replace_reserved_rules(&mut transaction, ranges);
+        transaction.commit(socket)
     };
-    match socket.commit(&batch(false)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => socket.commit(&batch(true)),
+    match commit(false) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => commit(true),
         result => result,
     }
 }
 
 /// Commits a whole table. Retries without the socket expression if the kernel lacks `nft_socket`, as WSL 2's does.
-fn commit_all(socket: &Socket, ranges: &mut RuleConfig, table: impl Fn(&RuleConfig) -> Batch) -> io::Result<()> {
-    let commit = |ranges: &RuleConfig| socket.commit(&table(ranges));
+fn commit_all(socket: &Socket, ranges: &mut RuleConfig, table: impl Fn(&RuleConfig) -> Transaction) -> io::Result<()> {
+    let commit = |ranges: &RuleConfig| table(ranges).commit(socket);
     match commit(ranges) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && ranges.has_socket_match => {
             tracing::warn!(%error, "the kernel seems to lack nft_socket: Services may shadow listeners on this node");

@@ -11,7 +11,6 @@ use corten_api::networks;
 use corten_api::well_known::BALANCER_PORTS_ANNOTATION;
 use corten_base::blocking;
 use corten_client::{Informers, Key};
-use parking_lot::RwLock;
 use tokio::time::{Instant, sleep_until};
 
 use super::announce::{self, Candidacies};
@@ -20,21 +19,16 @@ use super::listeners::POLL_INTERVAL;
 use crate::health::{HealthCheckListeners, NodeHealth};
 use crate::netlink::Events;
 use crate::problems::{RETRY_DELAY, Source};
-use crate::service_cache::{ServiceCache, forwarded};
+use crate::service_cache::forwarded;
 use crate::services::{self, ServiceProxy};
 use crate::state::State;
 use crate::{IpFamily, dns};
 
-/// Fills `cache` from the API, and reconciles the rules and the DNS server once it is complete.
-pub(crate) async fn run(
-    state: &Arc<State>,
-    informers: &Informers,
-    table: ServiceProxy,
-    cache: &Arc<RwLock<ServiceCache>>,
-) -> io::Result<()> {
+/// Fills the service cache from the API, and reconciles the rules and the DNS server once it is complete.
+pub(crate) async fn run(state: &Arc<State>, informers: &Informers, table: ServiceProxy) -> io::Result<()> {
     let (services, slices) = (informers.get::<Service>(), informers.get::<EndpointSlice>());
     let nodes = informers.get::<ApiNode>();
-    let shared = || (Arc::clone(cache), Arc::clone(state));
+    let shared = || (Arc::clone(&state.services), Arc::clone(state));
     let (for_services, for_slices, for_nodes) = (shared(), shared(), shared());
     services.on_change(move |before, after| {
         for_services.0.write().set_service(before, after);
@@ -60,10 +54,10 @@ pub(crate) async fn run(
     tokio::join!(services.synced(), slices.synced(), nodes.synced());
     state.has_services.send_replace(true);
     let has_namespaces = state.resolvers.watch_namespaces(informers).await;
-    let dns = dns::Supervisor::open(&state.config, &state.dns, &state.problems, &state.changed, cache).await;
+    let dns = dns::Supervisor::open(&state.config, &state.dns, &state.problems, &state.changed, &state.services).await;
     let (candidacies, addresses) = Candidacies::new();
     tokio::select! {
-        result = reconcile_service_rules(state, table, cache, candidacies) => result,
+        result = reconcile_service_rules(state, table, candidacies) => result,
         never = announce::run(state, addresses) => match never {},
         never = dns.run() => match never {},
         never = state.resolvers.run(informers, has_namespaces) => match never {},
@@ -73,7 +67,6 @@ pub(crate) async fn run(
 async fn reconcile_service_rules(
     state: &Arc<State>,
     mut table: ServiceProxy,
-    cache: &Arc<RwLock<ServiceCache>>,
     mut candidacies: Candidacies,
 ) -> io::Result<()> {
     let mut events = Events::nftables(table.port_id()?)?;
@@ -85,19 +78,19 @@ async fn reconcile_service_rules(
     let mut queue = Queue::default();
     loop {
         // Before the rules are planned, so that they have every endpoint that ends a hold.
-        let held = holds.plan(&cache.read(), Instant::now());
+        let held = holds.plan(&state.services.read(), Instant::now());
         let refresh_listeners = Instant::now() >= next_poll;
         if refresh_listeners {
             next_poll = Instant::now() + POLL_INTERVAL;
         }
-        let (shared, shared_cache) = (Arc::clone(state), Arc::clone(cache));
+        let shared = Arc::clone(state);
         let guard = Arc::clone(&state.rule_sync).lock_owned().await;
         let span = tracing::debug_span!("services");
         let sync_span = span.clone();
         let sync = move || {
             let _guard = guard;
             let _entered = sync_span.enter();
-            let synced = sync_rules(&shared, &mut table, &shared_cache, refresh_listeners);
+            let synced = sync_rules(&shared, &mut table, refresh_listeners);
             if let Err(error) = queue.set(held) {
                 tracing::warn!(%error, "cannot hold connections during an update; the kernel may lack nfnetlink_queue");
             }
@@ -108,15 +101,16 @@ async fn reconcile_service_rules(
         ((planned, result), table, queue) = blocking(sync).await?;
         span.in_scope(|| log_sync(&planned, &result, started));
         changed.extend(planned);
-        health_checks.set_node(NodeHealth { is_current: result.is_ok(), is_leaving: cache.read().is_leaving() });
+        health_checks
+            .set_node(NodeHealth { is_current: result.is_ok(), is_leaving: state.services.read().is_leaving() });
         if let Err(error) = result {
             state.problems.report(Source::Rules, [services::problem(&error)]);
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
         // Traffic arrives as soon as a health check passes or an address is announced, so the rules come first.
-        health_checks.update(&cache.read(), &changed, &state.config.node_name);
-        candidacies.update(&cache.read(), &changed, &state.config.node_name);
+        health_checks.update(&state.services.read(), &changed, &state.config.node_name);
+        candidacies.update(&state.services.read(), &changed, &state.config.node_name);
         changed.clear();
         state.problems.report(Source::Rules, None);
         tokio::select! {
@@ -140,14 +134,9 @@ fn log_sync(planned: &BTreeSet<Key>, result: &io::Result<()>, started: Instant) 
 }
 
 /// Plans the changed Services, which it returns, and writes the table.
-fn sync_rules(
-    state: &State,
-    table: &mut ServiceProxy,
-    cache: &RwLock<ServiceCache>,
-    refresh_listeners: bool,
-) -> (BTreeSet<Key>, io::Result<()>) {
-    let changed = cache.write().take_unplanned();
-    table.set_services(&cache.read(), &changed);
+fn sync_rules(state: &State, table: &mut ServiceProxy, refresh_listeners: bool) -> (BTreeSet<Key>, io::Result<()>) {
+    let changed = state.services.write().take_unplanned();
+    table.set_services(&state.services.read(), &changed);
     table.set_host_ports(&state.host_ports.lock());
     table.set_dns_port(Some(state.dns.port.load(Ordering::Acquire)).filter(|port| *port != 0));
     let result = table.program(refresh_listeners);
@@ -174,7 +163,6 @@ fn update_loopback_targets(state: &State, table: &mut ServiceProxy) {
         for (address, is_target) in changes {
             _ = if is_target { targets.insert(address) } else { targets.remove(&address) };
         }
-        true
     });
     if let Err(error) = result {
         tracing::warn!(%error, "cannot configure pod links for traffic from localhost");

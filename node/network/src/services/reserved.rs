@@ -5,9 +5,10 @@
 
 use std::net::IpAddr;
 
-use super::encode::{RuleConfig, Transaction, load_frontend};
+use super::encode::{RuleConfig, load_frontend};
 use super::tables::SetId;
 use crate::family::single;
+use crate::nftables::Transaction;
 use crate::nftables::expressions::Verdict;
 use crate::{Config, IpFamily, Protocol, dns};
 
@@ -37,26 +38,24 @@ impl Reserved {
 
 pub(super) fn write_rules(transaction: &mut Transaction, config: &RuleConfig) {
     for (protocol, port) in &config.reserved.inbound {
-        transaction.rule(CHAIN, |rule| {
+        transaction.decide(CHAIN, Verdict::Accept, |rule| {
             rule.port_is(*protocol, *port);
-            rule.destination_is_local();
-            rule.verdict(Verdict::Accept);
+            rule.destination_is_local(true);
         });
     }
     for (address, protocol, port) in &config.reserved.outbound {
-        transaction.rule(CHAIN, |rule| {
+        transaction.decide(CHAIN, Verdict::Accept, |rule| {
             rule.port_is(*protocol, *port);
-            rule.source_is_local();
+            rule.source_is_local(true);
             if let Some(address) = address {
                 rule.destination_in(single(*address), true);
             } else {
                 // Any address but those that were assigned to a Service.
-                rule.destination_is_not_local();
+                rule.destination_is_local(false);
                 rule.destination_in(config.services, false);
                 let frontend = load_frontend(rule, false);
                 rule.not_in_set(&SetId::Balancers.to_string(), frontend);
             }
-            rule.verdict(Verdict::Accept);
         });
     }
 }

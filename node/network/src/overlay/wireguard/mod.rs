@@ -22,7 +22,7 @@ use super::entries::Addresses;
 use super::nodes::Local;
 use super::plan::Mesh;
 use crate::Config;
-use crate::netlink::{Batch, Socket, first_error};
+use crate::netlink::Socket;
 use crate::routing::{self, Link};
 use crate::state::State;
 
@@ -47,9 +47,7 @@ impl Backend {
 
 /// Creates the link. A TUN link persists without its process, so the routes stay and their packets are dropped. Blocks.
 pub(super) fn add_link(socket: &Socket) -> io::Result<()> {
-    let mut batch = Batch::default();
-    routing::add_link(&mut batch, LINK, "wireguard");
-    match first_error(socket.call(&batch)?, &[]) {
+    match socket.apply(&[], |batch| routing::add_link(batch, LINK, "wireguard", |_| {}, |_| {})) {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => crate::sys::open_tun(LINK).map(drop),
         result => result,
     }

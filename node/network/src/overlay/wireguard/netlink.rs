@@ -9,7 +9,7 @@ use super::keys::Secret;
 use super::{LINK, PublicKey};
 use crate::IpFamily;
 use crate::family::{from_octets, octets};
-use crate::netlink::{Attributes, Batch, Socket, attribute, attributes, first_error, u16_at};
+use crate::netlink::{Attributes, Socket, attribute, attributes, u16_at};
 use crate::routing::ACK;
 
 // Generic netlink headers: the command and the version.
@@ -84,12 +84,12 @@ fn key(fields: &[u8], kind: u16) -> Option<PublicKey> {
 pub(super) fn write(secret: &Secret, present: &Device, desired: &Device) -> io::Result<()> {
     let (socket, family) = open()?;
     let set = |fill: &dyn Fn(&mut Attributes<'_>)| {
-        let mut batch = Batch::default();
-        batch.push(family, ACK, &SET_DEVICE, |a| {
-            a.text(DEVICE_NAME, LINK);
-            fill(a);
-        });
-        first_error(socket.call(&batch)?, &[])
+        socket.apply(&[], |batch| {
+            batch.push(family, ACK, &SET_DEVICE, |a| {
+                a.text(DEVICE_NAME, LINK);
+                fill(a);
+            });
+        })
     };
     let set_peer = |key: PublicKey, flags: u32, fill: &dyn Fn(&mut Attributes<'_>)| {
         let peer = |a: &mut Attributes<'_>| {
@@ -139,11 +139,9 @@ fn write_peer(a: &mut Attributes<'_>, peer: &Peer, ranges: &[crate::Range]) {
 /// Returns a socket, and the message type that the kernel has assigned to WireGuard.
 fn open() -> io::Result<(Socket, u16)> {
     let socket = Socket::generic()?;
-    let mut batch = Batch::default();
-    batch.push(libc::GENL_ID_CTRL as u16, libc::NLM_F_REQUEST, &[libc::CTRL_CMD_GETFAMILY as u8, 1, 0, 0], |a| {
+    let response = socket.get(libc::GENL_ID_CTRL as u16, &[libc::CTRL_CMD_GETFAMILY as u8, 1, 0, 0], |a| {
         a.text(libc::CTRL_ATTR_FAMILY_NAME as u16, "wireguard");
-    });
-    let response = socket.get(&batch)?;
+    })?;
     let family = attribute(response.body.get(4..).unwrap_or_default(), libc::CTRL_ATTR_FAMILY_ID as u16);
     Ok((socket, u16_at(family.ok_or(io::ErrorKind::InvalidData)?, 0)))
 }

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use rustix::io::Errno;
 
 use crate::family::{ipv4, single};
-use crate::netlink::{Batch, Message, Socket, attribute, first_error, text, u16_at, u32_at};
+use crate::netlink::{Batch, Message, Socket, attribute, u32_at};
 use crate::routing::{self, ACK, Mac, ROUTE_PROTOCOL, Via};
 use crate::services::SERVICE_LINK;
 use crate::{Config, IpFamily, in_range};
@@ -32,7 +32,7 @@ pub(super) type Announced = BTreeMap<Ipv4Addr, Option<u32>>;
 
 /// A snapshot of the node's links and addresses.
 pub(super) struct Host {
-    links: Vec<Message>,
+    links: Vec<routing::Link>,
     /// Link index, address and prefix length.
     addresses: Vec<(u32, Ipv4Addr, u8)>,
 }
@@ -45,7 +45,7 @@ impl Host {
             Some((u32_at(&message.body, 4), address, message.body[1]))
         };
         let addresses = addresses.iter().filter_map(read).collect();
-        Ok(Self { links: socket.list(libc::RTM_GETLINK, &[0; 16])?, addresses })
+        Ok(Self { links: routing::links(socket)?, addresses })
     }
 
     /// Returns the link whose subnet contains the address, or else the one with the node's address; `None` while it is
@@ -64,13 +64,9 @@ impl Host {
         else {
             return Ok(None);
         };
-        let Some(link) = self.links.iter().find(|link| u32_at(&link.body, 4) == index) else { return Ok(None) };
-        let (flags, attributes) = (u32_at(&link.body, 8) as i32, link.body.get(16..).unwrap_or_default());
-        let has_arp = u16_at(&link.body, 2) == libc::ARPHRD_ETHER && flags & libc::IFF_NOARP == 0;
-        let mac = attribute(attributes, libc::IFLA_ADDRESS).and_then(|mac| mac.try_into().ok()).filter(|_| has_arp);
-        let name = || attribute(attributes, libc::IFLA_IFNAME).map(text).unwrap_or_default();
-        let mac = mac.ok_or_else(|| format!("link {} does not use ARP", name()))?;
-        Ok((flags & libc::IFF_RUNNING != 0).then_some(Uplink { index, mac, address: own }))
+        let Some(link) = self.links.iter().find(|link| link.index == index) else { return Ok(None) };
+        let mac = link.mac.filter(|_| link.has_arp).ok_or_else(|| format!("link {} does not use ARP", link.name))?;
+        Ok(link.is_running.then_some(Uplink { index, mac, address: own }))
     }
 }
 
@@ -88,10 +84,8 @@ pub(super) fn reconcile(socket: &Socket, announced: &Announced) -> io::Result<()
     let desired: BTreeSet<_> = announced.iter().filter_map(|(address, link)| Some(((*link)?, *address))).collect();
     // One request each, because the acknowledgements of a large batch would overflow the socket.
     let send = |fill: &dyn Fn(&mut Batch)| {
-        let mut batch = Batch::default();
-        fill(&mut batch);
         // A link that is down or gone is repaired separately, and that is followed by another reconcile.
-        first_error(socket.call(&batch)?, &[Errno::NOENT, Errno::SRCH, Errno::NODEV, Errno::NETDOWN])
+        socket.apply(&[Errno::NOENT, Errno::SRCH, Errno::NODEV, Errno::NETDOWN], fill)
     };
     for entry in proxied.difference(&desired) {
         send(&|batch| proxy_entry(batch, libc::RTM_DELNEIGH, ACK, *entry))?;
@@ -115,26 +109,20 @@ fn proxied(socket: &Socket) -> io::Result<BTreeSet<(u32, Ipv4Addr)>> {
     let is_ours = |message: &&Message| {
         message.body.get(12..).and_then(|body| attribute(body, NEIGHBOUR_PROTOCOL)) == Some(&[ROUTE_PROTOCOL])
     };
-    let entries = socket.list(libc::RTM_GETNEIGH, &proxy_header(0))?;
+    let entries = socket.list(libc::RTM_GETNEIGH, &routing::neighbour_header(libc::AF_INET, 0, libc::NTF_PROXY))?;
     let ours = entries.iter().filter(is_ours).filter_map(routing::read_neighbour);
     Ok(ours.filter_map(|(link, address)| Some((link, ipv4(address)?))).collect())
 }
 
-fn proxy_header(link: u32) -> [u8; 12] {
-    let [a, b, c, d] = link.to_ne_bytes();
-    [libc::AF_INET as u8, 0, 0, 0, a, b, c, d, 0, 0, libc::NTF_PROXY, 0]
-}
-
 fn proxy_entry(batch: &mut Batch, kind: u16, flags: i32, (link, address): (u32, Ipv4Addr)) {
-    batch.push(kind, flags, &proxy_header(link), |a| {
+    batch.push(kind, flags, &routing::neighbour_header(libc::AF_INET, link, libc::NTF_PROXY), |a| {
         a.put(libc::NDA_DST, &address.octets());
         a.put(NEIGHBOUR_PROTOCOL, &[ROUTE_PROTOCOL]);
     });
 }
 
 fn delete_route(batch: &mut Batch, link: u32, address: Ipv4Addr) {
-    let (family, table, scope) = (libc::AF_INET as u8, libc::RT_TABLE_MAIN, libc::RT_SCOPE_LINK);
-    let header = [family, 32, 0, 0, table, ROUTE_PROTOCOL, scope, libc::RTN_UNICAST, 0, 0, 0, 0];
+    let header = routing::route_header(single(address), libc::RT_SCOPE_LINK, libc::RTN_UNICAST);
     batch.push(libc::RTM_DELROUTE, ACK, &header, |a| {
         a.put(libc::RTA_DST, &address.octets());
         a.number(libc::RTA_OIF, link);
