@@ -49,6 +49,11 @@ impl Hierarchy {
         }
     }
 
+    /// Whether it is a v1 hierarchy with this controller.
+    fn has_v1(&self, controller: &str) -> bool {
+        matches!(self, Self::V1(_, names) if names.iter().any(|name| name == controller))
+    }
+
     /// Returns false for a mount that is listed in mountinfo but hidden by a later mount.
     fn is_visible(&self) -> bool {
         let magic = if matches!(self, Self::V1(..)) { libc::CGROUP_SUPER_MAGIC } else { libc::CGROUP2_SUPER_MAGIC };
@@ -142,6 +147,11 @@ impl Cgroups {
         self.pods().join(qos.to_lowercase()).join(format!("pod{uid}"))
     }
 
+    /// The directories of a cgroup, one in each hierarchy.
+    fn dirs(&self, path: &Path) -> impl Iterator<Item = PathBuf> {
+        self.hierarchies.iter().map(move |hierarchy| hierarchy.mount_point().join(path))
+    }
+
     /// Creates a cgroup in all hierarchies and sets its limits. Returns the `cgroup.procs` files for joining it.
     pub(crate) fn create(&self, path: &Path, resources: &Resources) -> io::Result<Vec<PathBuf>> {
         let procs = self.create_in_hierarchies(path, resources)?;
@@ -198,8 +208,7 @@ impl Cgroups {
     /// cgroup, where it would also kill the shim and the other containers.
     pub(crate) fn enable_oom_group(&self, path: &Path) {
         const FILE: &str = "memory.oom.group";
-        let mut dirs = self.hierarchies.iter().map(|hierarchy| hierarchy.mount_point().join(path));
-        if let Some(dir) = dirs.find(|dir| dir.join(FILE).exists()) {
+        if let Some(dir) = self.dirs(path).find(|dir| dir.join(FILE).exists()) {
             set(&dir, vec![(FILE, "1".to_owned())]);
         }
     }
@@ -209,7 +218,7 @@ impl Cgroups {
         for hierarchy in &self.hierarchies {
             let dir = hierarchy.mount_point().join(path);
             match hierarchy {
-                Hierarchy::V1(_, controllers) if controllers.iter().any(|controller| controller == "devices") => {
+                Hierarchy::V1(..) if hierarchy.has_v1("devices") => {
                     // One rule per write. Deny all first, because the list would otherwise only grow.
                     let rules =
                         || devices::ALLOWED.map(str::to_owned).into_iter().chain(extra.iter().map(AllowedDevice::line));
@@ -232,10 +241,7 @@ impl Cgroups {
 
     /// Returns whether memory limits use cgroup v2.
     pub(crate) fn is_v2(&self) -> bool {
-        !self
-            .hierarchies
-            .iter()
-            .any(|item| matches!(item, Hierarchy::V1(_, names) if names.iter().any(|item| item == "memory")))
+        !self.hierarchies.iter().any(|hierarchy| hierarchy.has_v1("memory"))
     }
 
     /// Returns the file that counts the cgroup's OOM kills.
@@ -255,10 +261,7 @@ impl Cgroups {
                 continue;
             }
             for dir in subtree(&dir) {
-                let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-                for pid in
-                    text.lines().filter_map(|line| line.parse::<i32>().ok().and_then(rustix::process::Pid::from_raw))
-                {
+                for pid in directories::processes_in(&dir).into_iter().filter_map(rustix::process::Pid::from_raw) {
                     let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
                 }
                 // In cgroup v1 a frozen process does not die until it is thawed.
@@ -274,15 +277,13 @@ impl Cgroups {
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
         for attempt in 0..200_u32 {
             let (mut busy, mut failure) = (false, None);
-            for hierarchy in &self.hierarchies {
-                for dir in subtree(&hierarchy.mount_point().join(path)) {
-                    match fs::remove_dir(&dir).map_err(|error| (error.kind(), error)) {
-                        // It still has processes, or they have just created a child cgroup.
-                        Err((io::ErrorKind::ResourceBusy | io::ErrorKind::DirectoryNotEmpty, _)) => busy = true,
-                        // A read-only hierarchy returns an error even for a cgroup that does not exist.
-                        Err((_, error)) if dir.exists() => failure = Some(error),
-                        _ => {}
-                    }
+            for dir in self.dirs(path).flat_map(|top| subtree(&top)) {
+                match fs::remove_dir(&dir).map_err(|error| (error.kind(), error)) {
+                    // It still has processes, or they have just created a child cgroup.
+                    Err((io::ErrorKind::ResourceBusy | io::ErrorKind::DirectoryNotEmpty, _)) => busy = true,
+                    // A read-only hierarchy returns an error even for a cgroup that does not exist.
+                    Err((_, error)) if dir.exists() => failure = Some(error),
+                    _ => {}
                 }
             }
             if !busy {
@@ -306,9 +307,7 @@ impl Cgroups {
         self.remove(&self.pods())?;
         self.remove(&self.auxiliary())?;
         self.stop_scope()?;
-        for hierarchy in &self.hierarchies {
-            let _ = fs::remove_dir(hierarchy.mount_point().join(&self.root));
-        }
+        self.dirs(&self.root).for_each(|dir| drop(fs::remove_dir(dir)));
         Ok(())
     }
 }

@@ -52,7 +52,8 @@ pub struct Engine {
     /// Serializes the allocation of user namespace ID ranges.
     ids: Mutex<()>,
     logs: LogLimits,
-    overdue: monitor::Overdue,
+    /// UIDs of the pods whose shim has an overdue response, so that only the first caller waits for it.
+    overdue: Arc<Mutex<BTreeSet<String>>>,
     self_test_failure: Mutex<Option<Error>>,
 }
 
@@ -82,7 +83,7 @@ impl Engine {
             locks: KeyedMutex::default(),
             ids,
             logs,
-            overdue: monitor::Overdue::default(),
+            overdue: Arc::default(),
             self_test_failure: Mutex::default(),
         });
         engine.recover().await;

@@ -48,6 +48,6 @@ pub use engine::Engine;
 pub use freezer::Freezer;
 pub use pod_cgroups::{PodCgroups, move_to_auxiliary_cgroup, pod_of_process};
 pub use purge::{purge, running_pods};
-pub use rootfs::{BindMount, clone_root_of, in_root, mount_root, mount_root_with};
+pub use rootfs::{BindMount, clone_root_of, in_root, mount_root};
 pub use types::{EngineConfig, Error, ImageLayers, Result, Session};
 pub use used_images::used_images;

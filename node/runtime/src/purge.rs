@@ -23,10 +23,7 @@ pub async fn purge(config: &EngineConfig) -> Result<()> {
     let failed = |what: &'static str| Error::io("RuntimeError", what);
     join_all(pods_in(config).iter().map(|dir| stop(config, dir))).await;
     let cgroups = Cgroups::find(&config.cgroup_root).map_err(failed("cannot find the cgroups"))?;
-    let removed = tokio::task::spawn_blocking(move || cgroups.remove_all()).await;
-    removed
-        .map_err(|error| Error::new("RuntimeError", error.to_string()))?
-        .map_err(failed("cannot remove the cgroups"))?;
+    corten_base::blocking(move || cgroups.remove_all()).await?.map_err(failed("cannot remove the cgroups"))?;
     // Engines with shim protocol 3 and older kept the shim program in `shim`.
     for dir in [config.run_dir.join("pods"), config.run_dir.join("shim"), config.data_dir.join("containers")] {
         corten_base::remove_tree(&dir)

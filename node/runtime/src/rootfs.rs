@@ -28,17 +28,8 @@ pub struct BindMount {
 }
 
 /// Mounts image layers, topmost first, and returns the detached mount. It is read-only without `writable`. Device nodes
-/// in it cannot be opened. Blocks.
-pub fn mount_root(layers: &[PathBuf], writable: Option<&WritableLayer>) -> io::Result<OwnedFd> {
-    mount_root_with(layers, writable, &[])
-}
-
-/// [`mount_root`] with bind mounts, which are attached in order.
-pub fn mount_root_with(
-    layers: &[PathBuf],
-    writable: Option<&WritableLayer>,
-    binds: &[BindMount],
-) -> io::Result<OwnedFd> {
+/// in it cannot be opened. The bind mounts are attached in order. Blocks.
+pub fn mount_root(layers: &[PathBuf], writable: Option<&WritableLayer>, binds: &[BindMount]) -> io::Result<OwnedFd> {
     on_private_thread(UnshareFlags::FS | UnshareFlags::NEWNS, || {
         mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)?;
         let sources = binds.iter().map(|bind| clone_tree(&bind.source)).collect::<io::Result<Vec<_>>>()?;

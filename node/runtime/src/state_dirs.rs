@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
+use corten_base::if_found;
 use corten_shim::IDS_PER_POD;
 use corten_spec::{ContainerState, PodSpec};
 use serde::de::DeserializeOwned;
@@ -114,10 +115,7 @@ impl StateDirs {
     /// Marks a pod for removal, so that the removal is resumed after a crash.
     pub(crate) fn mark_for_removal(&self, uid: &str) -> io::Result<()> {
         let dir = self.pod(uid);
-        match fs::rename(dir.join(POD_FILE), dir.join(REMOVING_FILE)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        if_found(fs::rename(dir.join(POD_FILE), dir.join(REMOVING_FILE))).map(drop)
     }
 
     /// Records that a container's directory belongs to a pod.
@@ -140,7 +138,7 @@ impl StateDirs {
     /// Removes a container's directory, and the claim.
     pub(crate) fn remove_container(&self, uid: &str, id: &str) -> io::Result<()> {
         corten_base::remove_tree(&self.container(id))?;
-        ignore_not_found(fs::remove_file(self.pod(uid).join(format!("{CLAIM}{id}"))))
+        if_found(fs::remove_file(self.pod(uid).join(format!("{CLAIM}{id}")))).map(drop)
     }
 
     /// Returns the IDs of the containers that a pod has claimed.
@@ -151,7 +149,7 @@ impl StateDirs {
     /// Removes a pod's directory and those of its containers.
     pub(crate) fn remove_pod(&self, uid: &str) -> io::Result<()> {
         self.claimed(uid).iter().try_for_each(|id| self.remove_container(uid, id))?;
-        ignore_not_found(fs::remove_dir_all(self.pod(uid)))
+        if_found(fs::remove_dir_all(self.pod(uid))).map(drop)
     }
 
     /// Returns the UIDs of all pods with a directory, including partially created or removed ones.
@@ -201,13 +199,6 @@ pub(crate) fn is_valid_id(text: &str) -> bool {
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
-}
-
-fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ fn mount_stopped(containers: &Containers, record: &Record, dir: &Path) -> Result
     let bind = |Mount { source, target, read_only, .. }| BindMount { source, target, read_only };
     let binds: Vec<BindMount> = mounts.into_iter().map(bind).collect();
     let (lower, writable) = (lower_dirs(containers, record, dir)?, record.writable_layer(dir));
-    let root = corten_runtime::mount_root_with(&lower, Some(&writable), &binds)
+    let root = corten_runtime::mount_root(&lower, Some(&writable), &binds)
         .map_err(Error::io("mount the container's file system"))?;
     if record.state.started_at.is_none() {
         // Clients copy files there before the start, which would create it, and which reports a failure.

@@ -86,3 +86,10 @@ pub(super) fn subtree(dir: &Path) -> Vec<PathBuf> {
     all.push(dir.to_owned());
     all
 }
+
+/// The processes of a cgroup, without those of its children.
+pub(super) fn processes_in(dir: &Path) -> Vec<i32> {
+    let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+    // PID 0 is a process outside this PID namespace. Signalling it would hit the caller's own process group.
+    text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
+}

@@ -1,11 +1,12 @@
 //! Access to a cgroup's interface files, process list and freezer.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::directories::subtree;
+use super::directories::{processes_in, subtree};
 use super::{Cgroups, Hierarchy};
 
 impl Cgroups {
@@ -18,7 +19,7 @@ impl Cgroups {
     }
 
     fn write_one(&self, path: &Path, (file, value): &(String, String)) -> io::Result<()> {
-        let mut candidates = self.hierarchies.iter().map(|hierarchy| hierarchy.mount_point().join(path).join(file));
+        let mut candidates = self.dirs(path).map(|dir| dir.join(file));
         let failed = |why: String| io::Error::other(format!("cannot write {value:?} to {file} of the cgroup: {why}"));
         let target = candidates.find(|target| target.exists());
         let target = target.ok_or_else(|| failed("this machine has no such setting".to_owned()))?;
@@ -27,23 +28,14 @@ impl Cgroups {
 
     /// Reads a cgroup's file from whichever hierarchy has it.
     pub(crate) fn read(&self, path: &Path, file: &str) -> Option<String> {
-        let text = self
-            .hierarchies
-            .iter()
-            .find_map(|hierarchy| fs::read_to_string(hierarchy.mount_point().join(path).join(file)).ok())?;
+        let text = self.dirs(path).find_map(|dir| fs::read_to_string(dir.join(file)).ok())?;
         Some(text.trim().to_owned())
     }
 
     /// Returns the PIDs in a cgroup and its descendants. A systemd unit may have processes in only one hierarchy.
     pub(crate) fn processes(&self, path: &Path) -> Vec<i32> {
-        let dirs = self.hierarchies.iter().flat_map(|hierarchy| subtree(&hierarchy.mount_point().join(path)));
-        let texts = dirs.filter_map(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
-        let pids = texts.flat_map(|text| text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<i32>>());
-        // PID 0 is a process outside this PID namespace. Signalling it would hit the caller's own process group.
-        let mut all: Vec<i32> = pids.filter(|pid| *pid > 0).collect();
-        all.sort_unstable();
-        all.dedup();
-        all
+        let dirs = self.dirs(path).flat_map(|top| subtree(&top));
+        Vec::from_iter(BTreeSet::from_iter(dirs.flat_map(|dir| processes_in(&dir))))
     }
 
     /// Returns the freezer's control file, its freeze and thaw values, and the status file and line that mean frozen.
@@ -79,9 +71,7 @@ impl Cgroups {
         let mut mounts = self.hierarchies.iter().map(Hierarchy::mount_point);
         let Some(mount) = mounts.find(|mount| mount.join(path).join(file).exists()) else { return Vec::new() };
         let populated = |dir: PathBuf| {
-            let text = fs::read_to_string(dir.join("cgroup.procs")).ok()?;
-            let pids: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect();
-            Some((dir.strip_prefix(mount).ok()?.to_owned(), pids)).filter(|(_, pids)| !pids.is_empty())
+            Some((dir.strip_prefix(mount).ok()?.to_owned(), processes_in(&dir))).filter(|(_, pids)| !pids.is_empty())
         };
         subtree(&mount.join(path)).into_iter().filter_map(populated).collect()
     }

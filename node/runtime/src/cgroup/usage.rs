@@ -32,9 +32,7 @@ impl Cgroups {
     /// Returns the block I/O of a cgroup and its descendants; `None` if the kernel does not count it.
     pub(crate) fn disk_io(&self, path: &Path) -> Option<Vec<DiskIo>> {
         self.hierarchies.iter().find_map(|hierarchy| match hierarchy {
-            Hierarchy::V1(mount, controllers) if controllers.iter().any(|controller| controller == "blkio") => {
-                disk_io::of_v1_cgroup(mount, path)
-            }
+            Hierarchy::V1(mount, _) if hierarchy.has_v1("blkio") => disk_io::of_v1_cgroup(mount, path),
             Hierarchy::V1(..) => None,
             Hierarchy::V2(mount) => disk_io::of_v2_cgroup(&mount.join(path)),
         })
@@ -42,21 +40,19 @@ impl Cgroups {
 
     /// Returns whether the cgroup exists in any hierarchy.
     pub(crate) fn exists(&self, path: &Path) -> bool {
-        self.hierarchies.iter().any(|hierarchy| hierarchy.mount_point().join(path).is_dir())
+        self.dirs(path).any(|dir| dir.is_dir())
     }
 
     /// Returns the names of a cgroup's children.
     pub(crate) fn children(&self, path: &Path) -> Vec<String> {
-        let Some(hierarchy) = self.hierarchies.first() else { return Vec::new() };
-        let entries = fs::read_dir(hierarchy.mount_point().join(path)).into_iter().flatten().flatten();
+        let entries = self.dirs(path).take(1).flat_map(fs::read_dir).flatten().flatten();
         let subdirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         subdirs.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     }
 
     /// Returns the first PID that is directly in a cgroup.
     pub(crate) fn first_process(&self, path: &Path) -> Option<i32> {
-        let dir = self.hierarchies.first()?.mount_point().join(path);
-        fs::read_to_string(dir.join("cgroup.procs")).ok()?.lines().next()?.parse().ok()
+        fs::read_to_string(self.dirs(path).next()?.join("cgroup.procs")).ok()?.lines().next()?.parse().ok()
     }
 }
 

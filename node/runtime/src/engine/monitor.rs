@@ -3,7 +3,6 @@
 //! A shim that does not respond is not a lost pod. Its containers are listed from their records and signalled through
 //! their cgroups, and events resume when the shim does.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +10,6 @@ use corten_base::blocking;
 use corten_shim::{Pod, Reply, Request};
 use corten_spec::{ContainerState, Event, Exit, PodSpec, PodState};
 use futures::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{Engine, SHIM_GROUP};
@@ -19,16 +17,6 @@ use crate::process::Init;
 use crate::shim::{Connection, GONE, SHORT_TIMEOUT, UNRESPONSIVE, call, call_with_short_timeout, connection_error};
 use crate::state_dirs::{self, Record, StateDirs, is_valid_id};
 use crate::types::{Error, Result};
-
-/// UIDs of the pods whose shim has an overdue response, so that only the first caller waits for it.
-#[derive(Clone, Default)]
-pub(super) struct Overdue(Arc<Mutex<BTreeSet<String>>>);
-
-impl Overdue {
-    fn uids(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock()
-    }
-}
 
 impl Engine {
     /// All pods, including those of an earlier engine. Under an unresponsive shim, a container without a record has
@@ -121,20 +109,20 @@ impl Engine {
 
     /// Sends `List` with a short timeout. Fails at once while an earlier response is overdue.
     pub(super) async fn probe(&self, uid: &str) -> Result<Reply> {
-        if self.overdue.uids().contains(uid) {
+        if self.overdue.lock().contains(uid) {
             return Err(Error::new(UNRESPONSIVE, "the pod's shim does not respond"));
         }
         let mut connection = Connection::open(&self.dirs.pod(uid)).await.map_err(connection_error)?;
         let response = connection.call_with_timeout(SHORT_TIMEOUT, &Request::List).await;
         if let Err(error) = &response
             && error.reason == UNRESPONSIVE
-            && self.overdue.uids().insert(uid.to_owned())
+            && self.overdue.lock().insert(uid.to_owned())
         {
             tracing::warn!(pod = uid, %error, "using the last known state of a pod");
-            let (overdue, uid) = (self.overdue.clone(), uid.to_owned());
+            let (overdue, uid) = (Arc::clone(&self.overdue), uid.to_owned());
             tokio::spawn(async move {
                 let _ = connection.receive().await;
-                overdue.uids().remove(&uid);
+                overdue.lock().remove(&uid);
             });
         }
         response

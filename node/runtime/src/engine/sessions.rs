@@ -63,9 +63,8 @@ pub(super) fn open(mut connection: Connection, reply: &Reply, on_abandon: Option
     let mut next = |present: bool| -> Option<OwnedFd> { if present { fds.next() } else { None } };
     let (stdin, stdout, stderr) = (next(streams[0]), next(streams[1]), next(streams[2]));
     let (resize, mut sizes) = mpsc::channel::<(u16, u16)>(4);
-    let (ended, exit) = oneshot::channel();
+    let (mut ended, exit) = oneshot::channel();
     tokio::spawn(async move {
-        let mut ended = Some(ended);
         let mut open = true;
         loop {
             tokio::select! {
@@ -79,15 +78,13 @@ pub(super) fn open(mut connection: Connection, reply: &Reply, on_abandon: Option
                 },
                 reply = connection.receive() => match reply {
                     Ok(Reply::Ended(Exit { code, .. })) => {
-                        if let Some(ended) = ended.take() {
-                            let _ = ended.send(code);
-                        }
+                        let _ = ended.send(code);
                         return;
                     }
                     Ok(_) => {}
                     Err(_) => return,
                 },
-                () = async { match &mut ended { Some(ended) => ended.closed().await, None => std::future::pending().await } } => {
+                () = ended.closed() => {
                     if let Some(on_abandon) = on_abandon {
                         let _ = connection.send(&on_abandon).await;
                     }

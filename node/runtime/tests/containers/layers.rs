@@ -21,7 +21,7 @@ async fn an_image_of_500_layers_mounts() {
         assert_eq!(fs::read_dir(format!("{root}/all")).expect("listed").count(), 499, "{root}");
         assert_eq!(fs::read_to_string(format!("{root}/top")).expect("read"), "499", "{root}");
     };
-    let detached = mount_root(&layers, None).expect("mounted");
+    let detached = mount_root(&layers, None, &[]).expect("mounted");
     check(format!("/proc/self/fd/{}", detached.as_raw_fd()));
 
     let engine = fixture.engine().await;
