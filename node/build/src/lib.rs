@@ -32,7 +32,6 @@ use corten_build_api::Patterns;
 pub use dockerfile::parse_ignore_file;
 pub use error::{Error, ErrorKind, Location, Result};
 pub use plan::{Finding, apply_changes, check_dockerfile};
-pub use platform::ARCHITECTURE;
 pub use request::{
     Confinement, MAIN_CONTEXT, MAX_DOCKERFILE_BYTES, NamedContext, NetworkMode, NoCache, Output, Request, Ulimit, Zstd,
 };

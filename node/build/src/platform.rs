@@ -4,13 +4,6 @@ use corten_image::Platform;
 
 use crate::{Error, Result};
 
-/// The host's architecture, by its OCI name.
-pub const ARCHITECTURE: &str = match std::env::consts::ARCH.as_bytes() {
-    b"x86_64" => "amd64",
-    b"aarch64" => "arm64",
-    _ => std::env::consts::ARCH,
-};
-
 /// Parses the value of `--platform`. An empty one names no platform.
 pub(crate) fn parse(text: &str) -> Result<Option<Platform>> {
     let parsed = (!text.is_empty()).then(|| text.parse::<Platform>()).transpose();
@@ -19,5 +12,5 @@ pub(crate) fn parse(text: &str) -> Result<Option<Platform>> {
 
 /// Whether the host can run programs for a platform. Variants are not compared, because the CPU's is unknown.
 pub(crate) fn is_runnable(platform: &Platform) -> bool {
-    platform.runs_on(&Platform::native()) || platform.parts()[..2] == ["linux", ARCHITECTURE]
+    platform.runs_on(&Platform::native()) || platform.parts()[..2] == ["linux", corten_image::architecture()]
 }

@@ -16,7 +16,6 @@
 mod config;
 mod error;
 mod ids;
-mod platform;
 
 mod api_socket;
 mod records;

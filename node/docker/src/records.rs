@@ -1,9 +1,9 @@
 //! JSON files that describe containers, volumes and networks.
 
 use std::fs;
-use std::io;
 use std::path::Path;
 
+use corten_base::if_found;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,10 +23,8 @@ pub(crate) fn save(path: &Path, record: &impl Serialize, sync: bool) -> Result<(
 
 /// Reads a file; `None` if it does not exist.
 pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
-    match fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some).map_err(Error::io(format_args!("read {}", path.display()))),
-    }
+    let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    if_found(read).map_err(Error::io(format_args!("read {}", path.display())))
 }
 
 /// Removes a directory with its content. Idempotent. Blocks.

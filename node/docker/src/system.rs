@@ -1,12 +1,12 @@
 //! Ping, version, system information and disk usage.
 
+use corten_image::architecture;
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, Version, response};
-use crate::platform::architecture;
 use crate::{build, containers, images, time, volumes};
 
 /// The Docker release that has API 1.51. Clients enable features by it.

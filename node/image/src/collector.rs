@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_base::if_found;
 use corten_distribution::{Error, Result};
 
 use crate::blobs::Blobs;
@@ -48,7 +49,7 @@ impl Collector {
             }
             // Rename first, because a named part is assumed to be complete. It is deleted after the lock is released.
             let temp_path = self.scratch.temp_path();
-            fs::rename(path, temp_path.path()).or_else(ignore_not_found).map_err(Error::io("remove", path))?;
+            if_found(fs::rename(path, temp_path.path())).map_err(Error::io("remove", path))?;
             trash.push(temp_path);
         }
         drop(lock);
@@ -87,9 +88,4 @@ pub(crate) fn none_if_damaged<T>(read: Result<T>) -> Result<Option<T>> {
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
     }
-}
-
-/// Treats `NotFound` as success, for removals.
-pub(crate) fn ignore_not_found(error: io::Error) -> io::Result<()> {
-    if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }

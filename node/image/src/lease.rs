@@ -13,6 +13,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_base::if_found;
 use corten_distribution::{Error, Result, digest_hex};
 use sha2::{Digest, Sha256};
 
@@ -124,10 +125,8 @@ impl Leases {
     fn release_dir(&self, dir: &Path) -> Result<()> {
         let lock = self.locks.names()?;
         let parts = parts_of(&self.root, dir)?;
-        match fs::remove_dir_all(dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", dir)(error)),
-            _ => drop(lock),
-        }
+        if_found(fs::remove_dir_all(dir)).map_err(Error::io("remove", dir))?;
+        drop(lock);
         self.collector.discard(parts)
     }
 

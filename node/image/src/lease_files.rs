@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use corten_base::if_found;
 use corten_distribution::{Error, Result};
 
 use crate::layers::CHAIN_PREFIX;
@@ -39,8 +40,5 @@ pub(crate) fn entries(dir: &Path) -> Result<Vec<String>> {
     let read = fs::read_dir(dir).and_then(|entries| {
         entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<Vec<_>>>()
     });
-    match read {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        result => result.map_err(Error::io("read", dir)),
-    }
+    Ok(if_found(read).map_err(Error::io("read", dir))?.unwrap_or_default())
 }

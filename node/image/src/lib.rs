@@ -23,6 +23,7 @@
 //! The modules below are listed in dependency order.
 
 // Shared types, file formats and the files of a store.
+mod chunks;
 mod reserve;
 mod tree;
 
@@ -60,15 +61,15 @@ mod lease_files;
 mod pipeline;
 
 mod collector;
-mod provenance;
 
 mod lease;
 
+mod store;
+
+mod provenance;
 mod tagger;
 
 mod remove;
-
-mod store;
 
 // Operations that span the components.
 mod import;
@@ -84,6 +85,7 @@ pub use catalog::{
     Catalog, Image, ImageDetails, ImageKeys, ImageUsers, NamedImage, SharedName, image_key, image_keys_in,
     image_names_in,
 };
+pub use chunks::ChunkReader;
 pub use compression::{ZSTD_LAYER, decompress, recompress_zstd};
 pub use corten_distribution::{
     ClusterRegistry, Error, ImageRef, Login, Refusal, Registries, RemoteManifest, Result, is_named,

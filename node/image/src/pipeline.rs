@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Cursor, Read};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -15,6 +15,7 @@ use corten_distribution::{Error, Result};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use crate::chunks::ChunkReader;
 use crate::compression::decompress_layer;
 use crate::layers::LayerStore;
 use crate::limits::{STREAMING_UNPACKERS, STREAMING_WINDOW_LOG, max_window_log};
@@ -140,7 +141,7 @@ fn unpack_all(
                 let decompressor = thread::Builder::new().name("decompress".to_owned());
                 let spawned = decompressor.spawn_scoped(scope, move || decompress_into(blob, &sender));
                 spawned.map_err(Error::io("start a thread for", digest))?;
-                let content = layers.space.while_space_lasts(Chunks { chunks, current: Cursor::default() });
+                let content = layers.space.while_space_lasts(ChunkReader::new(chunks.into_iter()));
                 unpack::uncompressed(content, temporary, parents)
             })
         })?;
@@ -222,22 +223,5 @@ impl Read for Follower<'_> {
             }
             self.source.wait()?;
         }
-    }
-}
-
-/// Reads the output of the decompressor.
-struct Chunks {
-    chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
-    current: Cursor<Vec<u8>>,
-}
-
-impl Read for Chunks {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.current.position() == self.current.get_ref().len() as u64
-            && let Ok(chunk) = self.chunks.recv()
-        {
-            self.current = Cursor::new(chunk?);
-        }
-        self.current.read(buffer)
     }
 }

@@ -104,7 +104,7 @@ impl<'a> Pull<'a> {
 
     async fn run_with_registry(mut self) -> Result<Image> {
         let repository = self.reference.clone();
-        self.reusable = self.with_store(move |store| store.provenance.readable_with(&repository)).await?;
+        self.reusable = self.with_store(move |store| store.provenance().readable_with(&repository)).await?;
         let PullOptions { registries, login, stall_timeout, .. } = self.options;
         let clients = registries.clients(self.reference, login.as_ref(), *stall_timeout);
         self.clients = Box::pin(clients).await.map_err(|why| self.error(why))?;
@@ -182,9 +182,9 @@ impl<'a> Pull<'a> {
                         store.blobs.write(&mut content.as_slice())?;
                     }
                 }
-                let images = store.tagger.tag(&names, source)?;
+                let images = store.tagger().tag(&names, source)?;
                 if let Some(remote) = remote.filter(|_| images.is_some()) {
-                    names.iter().try_for_each(|(name, manifest)| store.tagger.set_remote(name, manifest, &remote))?;
+                    names.iter().try_for_each(|(name, manifest)| store.tagger().set_remote(name, manifest, &remote))?;
                 }
                 Ok(images)
             });
@@ -311,7 +311,7 @@ impl<'a> Pull<'a> {
     /// Verifies the layers, and discards an invalid image. Returns false if a blob was removed meanwhile.
     async fn verify(&self, manifest: &Manifest, mut unpacked: BTreeSet<PathBuf>) -> Result<bool> {
         let manifest = manifest.clone();
-        self.with_store(move |store| match store.provenance.verify_layers(&manifest, &unpacked) {
+        self.with_store(move |store| match store.provenance().verify_layers(&manifest, &unpacked) {
             Ok(()) => Ok(true),
             Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(false),
             Err(error) => {
@@ -372,7 +372,7 @@ impl<'a> Pull<'a> {
                     tracing::debug!(digest = blob.digest, bytes = blob.size, "downloaded blob");
                     let is_private = self.options.login.is_some() || is_cluster || self.is_shared;
                     let private = is_private.then(|| BlobSource::Registry(registry.to_owned()));
-                    self.store.provenance.record_source(&blob.digest, &private.unwrap_or(BlobSource::Public));
+                    self.store.provenance().record_source(&blob.digest, &private.unwrap_or(BlobSource::Public));
                     feed.inspect(|feed| feed.complete(&path));
                     return Ok(());
                 }
@@ -391,7 +391,7 @@ impl<'a> Pull<'a> {
         if self.reusable.contains(&blob.digest) {
             return true;
         }
-        match self.store.provenance.source_of(&blob.digest).filter(|_| self.copy.is_none()) {
+        match self.store.provenance().source_of(&blob.digest).filter(|_| self.copy.is_none()) {
             Some(BlobSource::Public) => true,
             // Any other registry could claim to have it.
             Some(BlobSource::Registry(registry)) if registry == self.reference.registry() => {

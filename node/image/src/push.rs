@@ -72,7 +72,7 @@ impl ImageStore {
             // Moves the lease here, because releasing it blocks.
             let plan = plan;
             let pushed = pushed?;
-            store.tagger.set_remote(&tag, &plan.image.manifest, &pushed.digest).map(|()| pushed)
+            store.tagger().set_remote(&tag, &plan.image.manifest, &pushed.digest).map(|()| pushed)
         });
         recorded.await.map_err(|error| failed(error.to_string()))?
     }

@@ -1,9 +1,10 @@
 //! The reference files: which manifest each image name points to, and where the image came from.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 
+use corten_base::if_found;
 use corten_distribution::{Error, ImageRef, Result};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -166,11 +167,9 @@ impl References {
         let mut targets = Vec::new();
         for entry in fs::read_dir(&dir).map_err(Error::io("read", &dir))? {
             let path = entry.map_err(Error::io("read", &dir))?.path();
-            let bytes = match fs::read(&path) {
-                // Removed concurrently.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                read => read.map_err(Error::io("read", &path))?,
-            };
+
+            // It may be removed concurrently.
+            let Some(bytes) = if_found(fs::read(&path)).map_err(Error::io("read", &path))? else { continue };
             match serde_json::from_slice(&bytes) {
                 Ok(target) => targets.push(target),
                 Err(error) => tracing::warn!(path = %path.display(), %error, "skipping a damaged image reference"),

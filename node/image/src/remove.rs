@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
+use corten_base::if_found;
 use corten_distribution::{Error, ImageRef, Result};
 
-use crate::catalog::{Catalog, ImageUsers, by_id_prefix};
-use crate::collector::{Collector, ignore_not_found, none_if_damaged};
+use crate::catalog::{ImageUsers, by_id_prefix};
+use crate::collector::none_if_damaged;
 use crate::lease::Leases;
-use crate::locks::{Locks, PULL_LOCK, USE_LOCK};
-use crate::references::{References, Target};
-use crate::tagger::Tagger;
+use crate::locks::{PULL_LOCK, USE_LOCK};
+use crate::references::Target;
+use crate::store::ImageStore;
 
 /// Outcome of [`Remover::remove_named`].
 #[derive(Debug, PartialEq, Eq)]
@@ -26,20 +26,23 @@ pub enum Removed {
 /// Keeps containers from starting in all processes, so that the caller can find the unused images and remove them.
 #[derive(Debug)]
 pub struct Removal {
-    remover: Remover,
+    store: ImageStore,
     use_lock: File,
 }
 
 impl Removal {
     /// Removes images under all their names. `in_use` is as for [`Remover::remove_named`]. Leased content stays.
     pub fn remove(self, ids: &[String], in_use: &BTreeMap<String, String>) -> Result<()> {
-        let Self { remover, use_lock } = self;
-        let targets = remover.references.all()?;
+        let Self { store, use_lock } = self;
+        let targets = store.references.all()?;
         for id in ids {
-            remover.check_unused(&targets, id, in_use).map_err(|why| Error::Remove { name: id.clone(), why })?;
+            store
+                .remover()
+                .check_unused(&targets, id, in_use)
+                .map_err(|why| Error::Remove { name: id.clone(), why })?;
         }
         let trash =
-            remover.collector.move_to_trash(remover.remove_references(|target| ids.contains(&target.config))?)?;
+            store.collector.move_to_trash(store.remover().remove_references(|target| ids.contains(&target.config))?)?;
         drop(use_lock);
         drop(trash);
         Ok(())
@@ -47,26 +50,26 @@ impl Removal {
 }
 
 /// Removes images that are not in use. All methods block.
-#[derive(Clone, Debug)]
-pub struct Remover {
-    pub(crate) root: Arc<Path>,
-    pub(crate) locks: Arc<Locks>,
-    pub(crate) references: Arc<References>,
-    pub(crate) catalog: Arc<Catalog>,
-    pub(crate) leases: Arc<Leases>,
-    pub(crate) collector: Arc<Collector>,
-    pub(crate) tagger: Arc<Tagger>,
+#[derive(Debug)]
+pub struct Remover<'a>(&'a ImageStore);
+
+impl ImageStore {
+    /// Returns the component that removes images.
+    #[must_use]
+    pub fn remover(&self) -> Remover<'_> {
+        Remover(self)
+    }
 }
 
-impl Remover {
+impl Remover<'_> {
     /// Waits for the containers that are starting, and starts a removal.
     pub fn begin(&self) -> Result<Removal> {
-        Ok(Removal { remover: self.clone(), use_lock: self.locks.exclusive(USE_LOCK)? })
+        Ok(Removal { store: self.0.clone(), use_lock: self.0.locks.exclusive(USE_LOCK)? })
     }
 
     /// Blocks [`Self::remove_named`] in all processes until the result is dropped. Hold it while starting a container.
     pub fn block_removals(&self) -> Result<File> {
-        self.locks.shared(USE_LOCK)
+        self.0.locks.shared(USE_LOCK)
     }
 
     /// Removes an image by name, ID or ID prefix. If the name is one of several tags, removes only that tag.
@@ -85,8 +88,8 @@ impl Remover {
                 Err(refuse(format!("{user} names it, and this may be its last copy; use --force")))
             })
         };
-        let use_lock = self.locks.exclusive(USE_LOCK)?;
-        let targets = self.references.all()?;
+        let use_lock = self.0.locks.exclusive(USE_LOCK)?;
+        let targets = self.0.references.all()?;
         let reference = name.parse::<ImageRef>().ok();
         let named = reference
             .and_then(|reference| Some((targets.iter().find(|target| target.matches(&reference))?, reference)));
@@ -95,20 +98,20 @@ impl Remover {
                 let tags = targets.iter().filter(|other| other.config == target.config && !other.name.contains('@'));
                 if reference.digest().is_none() && tags.count() > 1 {
                     check_user(users.get(&target.name))?;
-                    return self.tagger.untag(&reference, target).map(|()| Removed::Tag(target.name.clone()));
+                    return self.0.tagger().untag(&reference, target).map(|()| Removed::Tag(target.name.clone()));
                 }
                 &target.config
             }
             None => by_id_prefix(&targets, name).map_err(refuse)?,
         };
-        if let Some(lease) = self.leases.pinned_images()?.get(id) {
+        if let Some(lease) = self.0.leases.pinned_images()?.get(id) {
             let container = lease.trim_start_matches(Leases::PINNING_PREFIX);
             return Err(refuse(format!("container {container:.12} uses it; remove the container first")));
         }
         self.check_unused(&targets, id, &in_use().map_err(refuse)?).map_err(refuse)?;
-        check_user(self.catalog.image_keys()?.get(id).and_then(|image| image.user(users)))?;
+        check_user(self.0.catalog.image_keys()?.get(id).and_then(|image| image.user(users)))?;
         let parts = self.remove_references(|target| target.config == *id)?;
-        let trash = self.collector.move_to_trash(parts)?;
+        let trash = self.0.collector.move_to_trash(parts)?;
         drop(use_lock);
         drop(trash);
         Ok(Removed::Image(id.clone()))
@@ -117,7 +120,7 @@ impl Remover {
     /// Removes an image under all its names, with the blobs and layers that no other image has. Idempotent. Its layers
     /// must not be in use.
     pub fn remove(&self, id: &str) -> Result<()> {
-        self.collector.discard(self.remove_references(|target| target.config == id)?)
+        self.0.collector.discard(self.remove_references(|target| target.config == id)?)
     }
 
     fn check_unused(&self, targets: &[Target], id: &str, in_use: &BTreeMap<String, String>) -> Result<(), String> {
@@ -125,7 +128,7 @@ impl Remover {
             if used == id {
                 return Err(format!("{container} uses it; delete the pod first"));
             }
-            if !targets.iter().any(|target| target.config == *used && self.catalog.describe(target).is_ok()) {
+            if !targets.iter().any(|target| target.config == *used && self.0.catalog.describe(target).is_ok()) {
                 return Err(format!("it may share layers with the damaged image of {container}"));
             }
         }
@@ -134,14 +137,14 @@ impl Remover {
 
     /// Removes references, and returns the blobs and layers that they referred to.
     fn remove_references(&self, predicate: impl Fn(&Target) -> bool) -> Result<BTreeSet<PathBuf>> {
-        let lock = self.locks.names()?;
-        let mut removed = self.references.all()?;
+        let lock = self.0.locks.names()?;
+        let mut removed = self.0.references.all()?;
         removed.retain(predicate);
         // Collect their blobs and layers before the references are deleted.
-        let parts = self.collector.parts(&removed)?;
+        let parts = self.0.collector.parts(&removed)?;
         for target in &removed {
-            let path = self.references.path(&target.name);
-            fs::remove_file(&path).or_else(ignore_not_found).map_err(Error::io("remove", path))?;
+            let path = self.0.references.path(&target.name);
+            if_found(fs::remove_file(&path)).map_err(Error::io("remove", path))?;
         }
         drop(lock);
         Ok(parts)
@@ -150,17 +153,17 @@ impl Remover {
     /// Removes blobs and layers that belong to no lease and no intact image, such as those left by a failed pull for
     /// its next attempt. Does nothing during a pull or import. No container may be running an unlisted image.
     pub fn sweep(&self) -> Result<()> {
-        let lock = self.locks.open(PULL_LOCK)?;
+        let lock = self.0.locks.open(PULL_LOCK)?;
         if lock.try_lock().is_err() {
             return Ok(());
         }
-        self.remove_references(|target| matches!(none_if_damaged(self.catalog.describe(target)), Ok(None)))?;
+        self.remove_references(|target| matches!(none_if_damaged(self.0.catalog.describe(target)), Ok(None)))?;
         let mut parts = BTreeSet::new();
-        for dir in ["blobs/sha256", "layers"].map(|name| self.root.join(name)) {
+        for dir in ["blobs/sha256", "layers"].map(|name| self.0.root.join(name)) {
             for entry in fs::read_dir(&dir).map_err(Error::io("read", &dir))? {
                 parts.insert(entry.map_err(Error::io("read", &dir))?.path());
             }
         }
-        self.collector.discard(parts)
+        self.0.collector.discard(parts)
     }
 }

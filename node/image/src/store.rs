@@ -17,11 +17,8 @@ use crate::collector::Collector;
 use crate::layers::LayerStore;
 use crate::lease::Leases;
 use crate::locks::Locks;
-use crate::provenance::Provenance;
 use crate::references::References;
-use crate::remove::Remover;
 use crate::reserve::{DiskReserve, SpaceLimit};
-use crate::tagger::Tagger;
 use crate::temporary::ScratchDir;
 use crate::unsynced::UnsyncedLayers;
 
@@ -40,9 +37,6 @@ pub struct ImageStore {
     pub(crate) layers: Arc<LayerStore>,
     pub(crate) collector: Arc<Collector>,
     pub(crate) leases: Arc<Leases>,
-    pub(crate) tagger: Arc<Tagger>,
-    pub(crate) remover: Arc<Remover>,
-    pub(crate) provenance: Arc<Provenance>,
     /// One lock per registry and digest, so that concurrent pulls download a shared blob once.
     pub(crate) downloads: Arc<KeyedMutex>,
 }
@@ -78,18 +72,6 @@ impl ImageStore {
     #[must_use]
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
-    }
-
-    /// Returns the component that creates and names images.
-    #[must_use]
-    pub fn tagger(&self) -> &Tagger {
-        &self.tagger
-    }
-
-    /// Returns the component that removes images.
-    #[must_use]
-    pub fn remover(&self) -> &Remover {
-        &self.remover
     }
 
     /// Returns the component that protects content without a name.
@@ -140,44 +122,6 @@ impl ImageStore {
             collector: Arc::clone(&collector),
             scratch: Arc::clone(&scratch),
         });
-        let tagger = Arc::new(Tagger {
-            locks: Arc::clone(&locks),
-            references: Arc::clone(&references),
-            catalog: Arc::clone(&catalog),
-            blobs: Arc::clone(&blobs),
-            layers: Arc::clone(&layers),
-            leases: Arc::clone(&leases),
-            collector: Arc::clone(&collector),
-        });
-        let remover = Arc::new(Remover {
-            root: Arc::clone(&root),
-            locks: Arc::clone(&locks),
-            references: Arc::clone(&references),
-            catalog: Arc::clone(&catalog),
-            leases: Arc::clone(&leases),
-            collector: Arc::clone(&collector),
-            tagger: Arc::clone(&tagger),
-        });
-        let provenance = Arc::new(Provenance {
-            references: Arc::clone(&references),
-            catalog: Arc::clone(&catalog),
-            blobs: Arc::clone(&blobs),
-            layers: Arc::clone(&layers),
-        });
-        Self {
-            root,
-            scratch,
-            locks,
-            blobs,
-            references,
-            catalog,
-            layers,
-            collector,
-            leases,
-            tagger,
-            remover,
-            provenance,
-            downloads,
-        }
+        Self { root, scratch, locks, blobs, references, catalog, layers, collector, leases, downloads }
     }
 }

@@ -1,19 +1,15 @@
 //! Creates images from stored content, and changes their names.
 
 use std::fs;
-use std::sync::Arc;
 
 use corten_base::Clock;
 use corten_distribution::{Error, ImageRef, Result};
 use serde_json::json;
 
-use crate::blobs::Blobs;
-use crate::catalog::{Catalog, Image, ImageDetails, NamedImage};
-use crate::collector::Collector;
-use crate::layers::{Layer, LayerStore};
-use crate::lease::Leases;
-use crate::locks::Locks;
-use crate::references::{Import, Origin, References, Target};
+use crate::catalog::{Image, ImageDetails, NamedImage};
+use crate::layers::Layer;
+use crate::references::{Import, Origin, Target};
+use crate::store::ImageStore;
 
 /// The repository under which an image without a name is stored, by digest.
 pub const UNTAGGED_REPOSITORY: &str = "localhost/untagged";
@@ -51,35 +47,35 @@ impl Source {
 }
 
 /// Gives images their names, and takes them away. All methods block.
-#[derive(Clone, Debug)]
-pub struct Tagger {
-    pub(crate) locks: Arc<Locks>,
-    pub(crate) references: Arc<References>,
-    pub(crate) catalog: Arc<Catalog>,
-    pub(crate) blobs: Arc<Blobs>,
-    pub(crate) layers: Arc<LayerStore>,
-    pub(crate) leases: Arc<Leases>,
-    pub(crate) collector: Arc<Collector>,
+#[derive(Debug)]
+pub struct Tagger<'a>(&'a ImageStore);
+
+impl ImageStore {
+    /// Returns the component that creates and names images.
+    #[must_use]
+    pub fn tagger(&self) -> Tagger<'_> {
+        Tagger(self)
+    }
 }
 
-impl Tagger {
+impl Tagger<'_> {
     /// Stores an image under `names`, or under [`UNTAGGED_REPOSITORY`] if there are none. Like an imported image, it is
     /// shared with other nodes and never collected. The caller holds a lease on the layers, which are listed lowest
     /// first and must match the config's `rootfs`.
     pub fn create_image(&self, config: &[u8], layers: &[Layer], names: &[ImageRef]) -> Result<ImageDetails> {
-        let lease = self.leases.temporary()?;
+        let lease = self.0.leases.temporary()?;
         let config = lease.write_blob(&mut &*config)?;
         let manifest = lease.write_blob(&mut manifest_of(&config.digest, config.size, layers).as_bytes())?.digest;
         let mut named: Vec<_> = names.iter().map(|name| (name.clone(), manifest.clone())).collect();
         if named.is_empty() {
-            if let Some(existing) = self.catalog.details(&config.digest)? {
+            if let Some(existing) = self.0.catalog.details(&config.digest)? {
                 return Ok(existing);
             }
             named.push((format!("{UNTAGGED_REPOSITORY}@{manifest}").parse()?, manifest.clone()));
         }
         let missing = || Error::invalid(format!("image {}", config.digest), "one of its layers is not in the store");
         self.tag(&named, Source::Tag)?.ok_or_else(missing)?;
-        self.catalog.details_of(&manifest)
+        self.0.catalog.details_of(&manifest)
     }
 
     /// Gives an image another tag. Like an import, the tag is shared with other nodes, and the image is never collected.
@@ -94,51 +90,51 @@ impl Tagger {
 
     /// Removes tags and registry digests from an image. The image stays, even without any name.
     pub fn remove_names(&self, id: &str, names: &[ImageRef]) -> Result<()> {
-        let lock = self.locks.names()?;
-        let mut targets = self.references.all()?;
+        let lock = self.0.locks.names()?;
+        let mut targets = self.0.references.all()?;
         targets.retain(|target| target.config == id);
-        let (parts, mut remaining) = (self.collector.parts(&targets)?, targets.len());
+        let (parts, mut remaining) = (self.0.collector.parts(&targets)?, targets.len());
         for target in targets {
             let name: ImageRef = target.name.parse()?;
             let remote = target.remote_name();
             let loses_digest = remote.as_ref().is_some_and(|remote| names.contains(remote));
             if !(names.contains(&name) || (loses_digest && name.digest().is_some())) {
                 if loses_digest {
-                    self.references.replace(&Target { remote: None, ..target })?;
+                    self.0.references.replace(&Target { remote: None, ..target })?;
                 }
                 continue;
             }
-            let path = self.references.path(&target.name);
+            let path = self.0.references.path(&target.name);
             if remote.is_some() && !loses_digest {
-                self.references.write(&Target { name: name.with_digest(&target.manifest), ..target })?;
+                self.0.references.write(&Target { name: name.with_digest(&target.manifest), ..target })?;
             } else if remaining == 1 {
                 let name = format!("{UNTAGGED_REPOSITORY}@{}", target.manifest);
-                self.references.write(&Target { name, remote: None, ..target })?;
+                self.0.references.write(&Target { name, remote: None, ..target })?;
             } else {
                 remaining -= 1;
             }
             fs::remove_file(&path).map_err(Error::io("remove", path))?;
         }
         drop(lock);
-        self.collector.discard(parts)
+        self.0.collector.discard(parts)
     }
 
     /// Gives the pending import of a name the time that the cluster assigned, unless the name was imported again.
     pub fn confirm_import(&self, name: &str, reported_time: u64, time: u64) -> Result<()> {
-        let _lock = self.locks.names()?;
-        let Some(mut target) = self.references.get(name) else { return Ok(()) };
+        let _lock = self.0.locks.names()?;
+        let Some(mut target) = self.0.references.get(name) else { return Ok(()) };
         let Some(import) = target.import.take_if(|import| import.is_pending && import.time == reported_time) else {
             return Ok(());
         };
-        self.references.replace(&Target { import: Some(Import { time, is_pending: false, ..import }), ..target })
+        self.0.references.replace(&Target { import: Some(Import { time, is_pending: false, ..import }), ..target })
     }
 
     /// Records the digest that a name has in its registry, unless the name has moved to another manifest.
     pub(crate) fn set_remote(&self, name: &ImageRef, manifest: &str, remote: &str) -> Result<()> {
-        let _lock = self.locks.names()?;
-        match self.references.get(&name.to_string()) {
+        let _lock = self.0.locks.names()?;
+        match self.0.references.get(&name.to_string()) {
             Some(target) if target.manifest == manifest && target.remote.as_deref() != Some(remote) => {
-                self.references.replace(&Target { remote: Some(remote.to_owned()), ..target })
+                self.0.references.replace(&Target { remote: Some(remote.to_owned()), ..target })
             }
             _ => Ok(()),
         }
@@ -146,9 +142,9 @@ impl Tagger {
 
     /// Removes one name. The image stays under its digest, which keeps the record of its origin.
     pub(crate) fn untag(&self, name: &ImageRef, target: &Target) -> Result<()> {
-        let _lock = self.locks.names()?;
-        self.references.write(&Target { name: name.with_digest(&target.manifest), ..target.clone() })?;
-        let path = self.references.path(&target.name);
+        let _lock = self.0.locks.names()?;
+        self.0.references.write(&Target { name: name.with_digest(&target.manifest), ..target.clone() })?;
+        let path = self.0.references.path(&target.name);
         fs::remove_file(&path).map_err(Error::io("remove", path))
     }
 
@@ -158,25 +154,25 @@ impl Tagger {
     pub(crate) fn tag(&self, named: &[(ImageRef, String)], source: Source) -> Result<Option<Vec<Image>>> {
         let is_pull = matches!(source, Source::Registry | Source::RegistryForPods | Source::RegistryForPeers);
         let origin = if is_pull { Origin::Pulled } else { Origin::Imported };
-        let lock = self.locks.names()?;
+        let lock = self.0.locks.names()?;
         let Some(targets) = self.complete_targets(named, origin)? else { return Ok(None) };
         // Do not hold the lock while unpacking. Concurrent removals are detected below.
         drop(lock);
-        let unpacked = targets.iter().try_for_each(|target| self.layers.unpack(target).map(drop));
-        let lock = self.locks.names()?;
+        let unpacked = targets.iter().try_for_each(|target| self.0.layers.unpack(target).map(drop));
+        let lock = self.0.locks.names()?;
         if self.complete_targets(named, origin)?.is_none() {
             return Ok(None);
         }
         if let Err(error) = unpacked {
             drop(lock);
             // The image may be damaged, or too large for the disk.
-            self.collector.discard_leftovers(self.collector.parts(&targets).unwrap_or_default());
+            self.0.collector.discard_leftovers(self.0.collector.parts(&targets).unwrap_or_default());
             return Err(error);
         }
-        let mut images = targets.iter().map(|target| self.catalog.describe(target)).collect::<Result<Vec<_>>>()?;
+        let mut images = targets.iter().map(|target| self.0.catalog.describe(target)).collect::<Result<Vec<_>>>()?;
         for (((name, _), target), image) in named.iter().zip(targets).zip(&mut images) {
             if let Some(newer) = self.move_name(name, target, source)? {
-                *image = self.catalog.describe(&newer)?;
+                *image = self.0.catalog.describe(&newer)?;
             }
         }
         Ok(Some(images))
@@ -184,9 +180,9 @@ impl Tagger {
 
     /// Points a name at `target`, unless that is a copy and the name has a newer import, which is then returned.
     fn move_name(&self, name: &ImageRef, mut target: Target, source: Source) -> Result<Option<Target>> {
-        let before = self.references.all()?.into_iter().find(|existing| existing.name == target.name);
+        let before = self.0.references.all()?.into_iter().find(|existing| existing.name == target.name);
         // Do not keep a damaged image, which would only cause warnings.
-        let before = before.filter(|before| self.catalog.describe(before).is_ok());
+        let before = before.filter(|before| self.0.catalog.describe(before).is_ok());
         let previous = before.as_ref().and_then(Target::import);
         target.import = source.import(&target.manifest, previous.as_ref());
         target.tag_time = target.import.as_ref().filter(|_| matches!(source, Source::Tag)).map(|import| import.time);
@@ -199,28 +195,28 @@ impl Tagger {
                 before.as_ref().filter(|before| before.is_unpushed() && before.config != target.config)
         {
             let superseded_by = Some(target.manifest.clone());
-            self.references.write(&Target { name: name.with_digest(&target.manifest), ..target })?;
-            return self.references.replace(&Target { superseded_by, ..before.clone() }).map(|()| None);
+            self.0.references.write(&Target { name: name.with_digest(&target.manifest), ..target })?;
+            return self.0.references.replace(&Target { superseded_by, ..before.clone() }).map(|()| None);
         }
         if let Some(mut before) = before.filter(|before| before.manifest != target.manifest) {
             // The importing node keeps every version, so a replaced copy may be collected. It is served until then.
             if before.config != target.config && imports.is_some_and(|(previous, _)| previous.is_copy) {
                 before.origin = Origin::Pulled;
             }
-            self.references.write(&Target { name: name.with_digest(&before.manifest), ..before })?;
+            self.0.references.write(&Target { name: name.with_digest(&before.manifest), ..before })?;
         }
-        self.references.write(&target).map(|()| None)
+        self.0.references.write(&target).map(|()| None)
     }
 
     /// Builds the references for these names. Returns `None` if any blob is missing.
     fn complete_targets(&self, named: &[(ImageRef, String)], origin: Origin) -> Result<Option<Vec<Target>>> {
         let mut targets = Vec::new();
         for (name, digest) in named {
-            if !self.blobs.contains(digest) {
+            if !self.0.blobs.contains(digest) {
                 return Ok(None);
             }
-            let manifest = self.blobs.manifest(digest)?;
-            if !manifest.blobs().all(|blob| self.blobs.contains(&blob.digest)) {
+            let manifest = self.0.blobs.manifest(digest)?;
+            if !manifest.blobs().all(|blob| self.0.blobs.contains(&blob.digest)) {
                 return Ok(None);
             }
             let config = manifest.config.digest;

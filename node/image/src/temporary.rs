@@ -4,11 +4,11 @@
 //! for any reason, so an unlocked directory is stale, regardless of PID reuse.
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use corten_base::if_found;
 use corten_distribution::{Error, Result};
 
 /// The temporary directory of one store handle, removed on drop.
@@ -96,9 +96,7 @@ fn sweep(all: &Path) {
 fn remove(path: &Path) {
     let removed =
         fs::remove_file(path).or_else(|error| if path.is_dir() { corten_base::remove_tree(path) } else { Err(error) });
-    if let Err(error) = removed
-        && error.kind() != io::ErrorKind::NotFound
-    {
+    if let Err(error) = if_found(removed) {
         tracing::warn!(path = %path.display(), %error, "cannot remove a temporary file");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use corten_base::if_found;
 use corten_distribution::{Error, ImageRef, Result, digest_hex};
 
 use crate::lease_files::{PERSISTENT, entries, parts_of};
@@ -105,10 +106,7 @@ fn parse_reference(path: &Path, bytes: io::Result<Vec<u8>>) -> Result<Target> {
 
 /// Moves the files that `to` lacks or has an older version of. A tag's modification time is its logical time.
 fn merge(from: &Path, to: &Path) -> io::Result<()> {
-    let metadata = match from.symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        metadata => metadata?,
-    };
+    let Some(metadata) = if_found(from.symlink_metadata())? else { return Ok(()) };
     if metadata.is_dir() {
         fs::create_dir_all(to)?;
         return fs::read_dir(from)?.try_for_each(|entry| {

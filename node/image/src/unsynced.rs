@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use corten_base::if_found;
 use corten_distribution::{Error, Result};
 
 use crate::temporary::lock_dir;
@@ -81,10 +82,7 @@ impl UnsyncedLayers {
 /// Removes the layers that have a marker in `markers`, and then that directory.
 fn remove_unsynced(markers: &Path, layers: &Path) -> io::Result<()> {
     for marker in fs::read_dir(markers)? {
-        match fs::remove_dir_all(layers.join(marker?.file_name())) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_found(fs::remove_dir_all(layers.join(marker?.file_name())))?;
     }
     fs::remove_dir_all(markers)
 }

@@ -1,12 +1,12 @@
 //! Plans the instructions of one stage.
 
-use corten_image::Platform;
+use corten_image::{Platform, architecture};
 use serde_json::{Value, json};
 
 use super::config::{self, Editor, strings};
 use super::{Action, PlannedStep, Planner, Source, Stage, classic, copy, run};
 use crate::dockerfile::{self, Command, Expander, Instruction, Variables};
-use crate::platform::{self, ARCHITECTURE};
+use crate::platform;
 use crate::remote::redact;
 use crate::{Error, Location, NoCache, Result};
 
@@ -109,7 +109,7 @@ fn start(planner: &mut Planner<'_>, base: Source, from: &Instruction, mut platfo
     planner.need(&base, String::new());
     let has_workdir = matches!(base, Source::Stage(position) if planner.plan.stages[position].has_workdir);
     let (mut variables, mut args) = (Variables::default(), Vec::new());
-    let mut image = json!({"architecture": ARCHITECTURE, "config": {}, "os": "linux"});
+    let mut image = json!({"architecture": architecture(), "config": {}, "os": "linux"});
     let wanted = platform.clone().unwrap_or_else(Platform::native);
     config::set_platform(&mut image, &wanted);
     let mut name = from.arguments().to_owned();
@@ -225,8 +225,9 @@ fn check_runnable(stage: &Stage) -> Result<()> {
         return Ok(());
     }
     Err(Error::invalid(format!(
-        "cannot run a command for {platform} on linux/{ARCHITECTURE}, because emulation is not supported: \
-         cross-compile in a stage with FROM --platform=$BUILDPLATFORM, or build on a {platform} machine"
+        "cannot run a command for {platform} on linux/{}, because emulation is not supported: \
+         cross-compile in a stage with FROM --platform=$BUILDPLATFORM, or build on a {platform} machine",
+        architecture()
     )))
 }
 

@@ -32,6 +32,7 @@ use tokio::sync::{OnceCell, mpsc};
 use tokio_util::sync::CancellationToken;
 use workspaces::Workspaces;
 
+pub(crate) use self::session::stat::go_mode;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::events::Events;

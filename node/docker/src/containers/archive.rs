@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::container::Container;
 use super::tar::{ExtractOptions, extract_tar, write_tar};
 use super::{Containers, requested_name, rootfs};
+use crate::build::go_mode;
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, response};
 
@@ -96,21 +97,6 @@ fn locate(tree: &Tree, text: &str) -> io::Result<Located> {
         "linkTarget": if kind.is_symlink() { Path::new("/").join(target).display().to_string() } else { String::new() },
     });
     Ok(Located { parent, name, stat })
-}
-
-/// Converts a mode to Go's `fs.FileMode`.
-fn go_mode(mode: u32) -> u32 {
-    let kind = match FileType::from_raw_mode(mode) {
-        FileType::Directory => 1 << 31,
-        FileType::Symlink => 1 << 27,
-        FileType::BlockDevice => 1 << 26,
-        FileType::CharacterDevice => 1 << 26 | 1 << 21,
-        FileType::Fifo => 1 << 25,
-        FileType::Socket => 1 << 24,
-        _ => 0,
-    };
-    let special = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
-    special.into_iter().filter(|(bit, _)| mode & bit != 0).fold(kind | mode & 0o777, |all, (_, bit)| all | bit)
 }
 
 /// Streams a tar that `write` produces on a blocking thread.

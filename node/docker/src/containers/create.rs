@@ -4,6 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use corten_base::try_blocking;
+use corten_image::architecture;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -15,7 +16,6 @@ use super::{Containers, lease_name, names, remove, rootfs, validate};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, Version, go_json, response};
 use crate::networks::{Mode, Requested};
-use crate::platform::architecture;
 use crate::{ids, records};
 
 /// The parts of the request body that are not in [`Config`].

@@ -1,12 +1,12 @@
 //! Converts Docker's seccomp profiles, whose rules may depend on the container and the host, to the OCI format.
 
+use corten_image::architecture;
 use corten_runtime::{ContainerSpec, container_capabilities};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
 use crate::http::go_json;
-use crate::platform::architecture;
 
 /// The container's capabilities and the kernel version, against which conditions are evaluated.
 pub(super) struct Environment {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Read};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use corten_base::LingeringBody;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -135,18 +135,17 @@ impl Request {
 
     /// Returns the body as a stream for a blocking thread. A client that disconnects early causes a read error.
     pub(crate) fn into_reader(self) -> impl Read + Send + 'static {
-        BodyReader { body: Some(self.inner.into_body()), chunk: Bytes::new(), runtime: Handle::current() }
+        corten_image::ChunkReader::new(BodyChunks { body: Some(self.inner.into_body()), runtime: Handle::current() })
     }
 }
 
-struct BodyReader {
+struct BodyChunks {
     /// `None` only while it is dropped.
     body: Option<LingeringBody<Incoming>>,
-    chunk: Bytes,
     runtime: Handle,
 }
 
-impl Drop for BodyReader {
+impl Drop for BodyChunks {
     /// The body needs the runtime to discard its rest, and a thread that works in a container's root is outside it.
     fn drop(&mut self) {
         let _context = self.runtime.enter();
@@ -154,17 +153,12 @@ impl Drop for BodyReader {
     }
 }
 
-impl Read for BodyReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty() {
-            let Some(frame) = self.body.as_mut().and_then(|body| self.runtime.block_on(body.frame())) else {
-                return Ok(0);
-            };
-            self.chunk = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
-        }
-        let count = buffer.len().min(self.chunk.len());
-        self.chunk.copy_to_slice(&mut buffer[..count]);
-        Ok(count)
+impl Iterator for BodyChunks {
+    type Item = io::Result<Bytes>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let frame = self.runtime.block_on(self.body.as_mut()?.frame())?;
+        Some(frame.map(|frame| frame.into_data().unwrap_or_default()).map_err(io::Error::other))
     }
 }
 

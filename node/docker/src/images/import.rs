@@ -2,7 +2,6 @@
 
 use std::io::{self, Read};
 
-use bytes::{Buf, Bytes};
 use corten_image::{ImageRef, ImageStore, Platform, Refusal};
 use futures::StreamExt;
 use http::StatusCode;
@@ -43,12 +42,14 @@ async fn from_url(images: &Images, request: &Request, source: &str) -> Result<Im
         Some(Refusal::NotFound) => Error::not_found(error.to_string()),
         _ => error.into(),
     })?;
-    let (sender, receiver) = mpsc::channel(1);
+    let (sender, mut receiver) = mpsc::channel(1);
     let forward = async move {
         while sender.send(chunks.next().await.transpose()).await.is_ok() {}
         std::future::pending().await
     };
-    let mut input = Download { receiver, chunk: Some(Bytes::new()) };
+    // The read fails if the client disconnects, which drops the sender.
+    let next = move || receiver.blocking_recv().unwrap_or(Err(io::ErrorKind::ConnectionAborted.into())).transpose();
+    let mut input = corten_image::ChunkReader::new(std::iter::from_fn(next));
     tokio::select! {
         result = images.with_store(move |store| store_image(store, prepared, &mut input)) => result,
         result = forward => result,
@@ -75,20 +76,4 @@ fn store_image(store: &ImageStore, (draft, config): (Draft, Value), tar: &mut dy
     })?;
     let (id, labels) = draft.store(store, config, json!({}), &[layer])?;
     Ok((id, labels, draft.tag))
-}
-
-/// Reads a download in a blocking thread. It fails if the client disconnects, which drops the sender.
-struct Download {
-    receiver: mpsc::Receiver<io::Result<Option<Bytes>>>,
-    /// `None` at the end of the file.
-    chunk: Option<Bytes>,
-}
-
-impl Read for Download {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.as_ref().is_some_and(Bytes::is_empty) {
-            self.chunk = self.receiver.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)??;
-        }
-        self.chunk.as_mut().map_or(Ok(0), |chunk| chunk.reader().read(buffer))
-    }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use corten_base::if_found;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde_json::{Map, Value, json};
 
@@ -227,9 +228,7 @@ impl Shared {
         registry.networks.remove(&network.id);
         drop(registry);
         let path = self.path(&network);
-        if let Err(error) = std::fs::remove_file(&path)
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
+        if let Err(error) = if_found(std::fs::remove_file(&path)) {
             self.registry.lock().networks.insert(network.id.clone(), network);
             return Err(Error::io(format_args!("remove {}", path.display()))(error));
         }

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corten_base::Timestamp;
+use corten_base::{Timestamp, if_found};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -174,10 +174,7 @@ impl Volumes {
         }
         // Renamed first, so that a crash leaves no partly deleted volume.
         let trash = self.dir.join(format!("{TRASH_PREFIX}{}", ids::generate(&self.config.random)));
-        match fs::rename(self.dir.join(name), &trash) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            renamed => renamed.map_err(Error::io(format_args!("remove volume {name}")))?,
-        }
+        if_found(fs::rename(self.dir.join(name), &trash)).map_err(Error::io(format_args!("remove volume {name}")))?;
         all.remove(name);
         // A crash may have left it mounted.
         self.unmount(name);

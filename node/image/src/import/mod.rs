@@ -12,16 +12,16 @@ use std::path::Path;
 use corten_distribution::{Error, ImageRef, Result};
 use futures::FutureExt;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
-use crate::blobs::{Blob, Blobs};
+use crate::blobs::Blob;
 use crate::catalog::Image;
 use crate::json::nullable;
+use crate::layers::Layer;
 use crate::locks::PULL_LOCK;
 use crate::manifest::{self, Descriptor, Document};
 use crate::selection::{self, DocumentRequest};
 use crate::store::ImageStore;
-use crate::tagger::{Source, Tagger, UNTAGGED_REPOSITORY};
+use crate::tagger::{Source, UNTAGGED_REPOSITORY, manifest_of};
 use crate::{compression, platform};
 use files::Files;
 
@@ -98,17 +98,10 @@ impl ImageStore {
         let _lock = self.locks.shared(PULL_LOCK)?;
         let mut files = Files::new(self.leases.temporary()?, source.to_owned());
         read(&mut files)?;
-        Importer { blobs: &self.blobs, tagger: &self.tagger }.add_images(&mut files, naming)
+        self.add_images(&mut files, naming)
     }
-}
 
-/// Finds the images among the files of a source, and names them.
-struct Importer<'a> {
-    blobs: &'a Blobs,
-    tagger: &'a Tagger,
-}
-
-impl Importer<'_> {
+    /// Finds the images among the files of a source, and names them.
     fn add_images(&self, files: &mut Files, naming: Naming<'_>) -> Result<Vec<(ImageRef, Image)>> {
         let mut roots = self.roots(files)?;
         if matches!(naming, Naming::All) {
@@ -130,7 +123,7 @@ impl Importer<'_> {
             }
             names.push((reference, manifest));
         }
-        let images = self.tagger.tag(&[names.clone(), index_names].concat(), Source::Import)?;
+        let images = self.tagger().tag(&[names.clone(), index_names].concat(), Source::Import)?;
         let images = images
             .ok_or_else(|| Error::invalid(&files.source, "a blob was removed during the import; import it again"))?;
         Ok(names.into_iter().map(|(name, _)| name).zip(images).collect())
@@ -175,17 +168,14 @@ impl Importer<'_> {
             let mut layers = Vec::new();
             for name in &image.layers {
                 let layer = files.require(name)?;
-                let media_type =
-                    compression::media_type(self.blobs.open_blob(&layer.digest)?).map_err(Error::io("read", name))?;
-                layers.push(descriptor(media_type, &layer));
+                let media_type = compression::media_type(self.blobs.open_blob(&layer.digest)?)
+                    .map_err(Error::io("read", name))?
+                    .to_owned();
+                layers.push(Layer { digest: layer.digest, size: layer.size, media_type, diff_id: String::new() });
             }
-            let manifest = json!({
-                "schemaVersion": 2,
-                "mediaType": "application/vnd.oci.image.manifest.v1+json",
-                "config": descriptor("application/vnd.oci.image.config.v1+json", &files.require(&image.config)?),
-                "layers": layers,
-            });
-            let digest = files.write(&mut manifest.to_string().as_bytes())?.digest;
+            let config = files.require(&image.config)?;
+            let manifest = manifest_of(&config.digest, config.size, &layers);
+            let digest = files.write(&mut manifest.as_bytes())?.digest;
             let root = Descriptor { digest, ..Descriptor::default() };
             if image.repo_tags.is_empty() {
                 roots.push((None, root.clone()));
@@ -233,10 +223,6 @@ fn group_by_name(roots: Vec<Root>, rename: Option<&ImageRef>) -> Result<Vec<(Str
 fn is_runnable(entry: &Descriptor) -> bool {
     !entry.annotations.contains_key("io.containerd.manifest.subject")
         && entry.platform.as_ref().is_none_or(platform::Platform::runs_here)
-}
-
-fn descriptor(media_type: &str, blob: &Blob) -> Value {
-    json!({"mediaType": media_type, "digest": blob.digest, "size": blob.size})
 }
 
 #[cfg(test)]

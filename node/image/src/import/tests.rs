@@ -1,10 +1,11 @@
 use std::fs;
 use std::path::PathBuf;
 
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::*;
-use crate::platform::architecture;
+use crate::architecture;
 
 fn tar_of(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
@@ -181,11 +182,11 @@ fn removal_deletes_only_unshared_blobs_and_layers() {
     let shares_layer = store.import(&other, None).expect("imported")[0].1.id.clone();
     let counts = || counts(dir.path());
     assert_eq!(counts(), [2, 5, 1], "a manifest and a config each, and one layer");
-    store.remover.remove(&id).expect("removed");
+    store.remover().remove(&id).expect("removed");
     assert_eq!(counts(), [1, 3, 1]);
     assert_eq!(store.layers(&shares_layer).expect("whole").len(), 1);
-    store.remover.remove(&shares_layer).expect("removed");
-    store.remover.remove(&shares_layer).expect("again");
+    store.remover().remove(&shares_layer).expect("removed");
+    store.remover().remove(&shares_layer).expect("again");
     assert_eq!(counts(), [0, 0, 0]);
 }
 
@@ -211,7 +212,7 @@ fn an_untagged_image_stays_available_by_digest_until_removed() {
     let Image { tags, digests, .. } = find(&old);
     assert!(tags.is_empty() && digests.len() == 1, "{tags:?} {digests:?}");
     assert_eq!(find(&digests[0]).id, old);
-    store.remover.remove(&old).expect("removed");
+    store.remover().remove(&old).expect("removed");
     assert_eq!(counts(dir.path()), [1, 3, 1]);
     assert_eq!(find(name).tags, [name]);
 }
@@ -258,11 +259,11 @@ fn sweep_removes_unreferenced_parts_and_damaged_images() {
     let id = imported.expect("imported")[0].1.id.clone();
     store.blobs.write(&mut &b"left by a pull"[..]).expect("written");
     fs::create_dir(dir.path().join("store/layers").join(digest(b"left"))).expect("created");
-    store.remover.sweep().expect("swept");
+    store.remover().sweep().expect("swept");
     assert_eq!(counts(dir.path()), [1, 3, 1]);
     fs::write(store.blobs.path(&id).expect("a path"), "").expect("written");
     assert_eq!(store.catalog.list().expect("readable"), []);
-    store.remover.sweep().expect("swept");
+    store.remover().sweep().expect("swept");
     assert_eq!(counts(dir.path()), [0, 0, 0]);
 }
 
@@ -310,7 +311,7 @@ fn an_import_keeps_its_blobs_while_other_images_come_and_go() {
     let archive = tar_of(&[("config.json", br#"{"rootfs": {}}"#.to_vec()), ("manifest.json", manifest.into_bytes())]);
     let dir = tempfile::tempdir().expect("a directory");
     let store = ImageStore::open(dir.path().join("store")).expect("a store");
-    let import_and_remove = || store.remover.remove(&store.load(&archive[..], "other").unwrap()[0].1.id).unwrap();
+    let import_and_remove = || store.remover().remove(&store.load(&archive[..], "other").unwrap()[0].1.id).unwrap();
     let (config, rest) = archive.split_at(1024);
     store.load(config.chain(Pause(import_and_remove)).chain(rest), "slow").expect("imported");
     assert_eq!(counts(dir.path()), [1, 2, 0]);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
 use std::path::Path;
 
+use corten_base::if_found;
 use corten_distribution::{Error, Result, digest_hex};
 
 use super::{BlobWriter, Lease};
@@ -22,10 +22,7 @@ impl Lease {
         let paths =
             digests.into_iter().map(|digest| self.leases.blobs.path(digest)).collect::<Result<BTreeSet<_>>>()?;
         for entry in paths.iter().map(|path| self.entry(path)) {
-            match fs::remove_file(&entry) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", entry)(error)),
-                _ => {}
-            }
+            if_found(fs::remove_file(&entry)).map_err(Error::io("remove", entry))?;
         }
         self.leases.collector.discard(paths)
     }

@@ -47,7 +47,7 @@ impl Node {
     }
 
     fn tag(&self, manifest: &str, source: Source) -> String {
-        self.store.tagger.tag(&[(reference(), manifest.to_owned())], source).unwrap().unwrap().remove(0).id
+        self.store.tagger().tag(&[(reference(), manifest.to_owned())], source).unwrap().unwrap().remove(0).id
     }
 
     async fn pull(&self, name: &str, peers: &[&Node]) -> Result<PeerPull> {
@@ -150,9 +150,9 @@ async fn a_new_import_outranks_one_from_a_fast_clock_before_and_after_it_is_conf
     assert_eq!(c.outcome(&[&a, &b]).await, (new.clone(), "b".to_owned()));
     let shared = || b.store.catalog.shared_names().unwrap().remove(0);
     let reported = shared().time;
-    b.store.tagger.confirm_import(NAME, reported - 1, 5).unwrap();
+    b.store.tagger().confirm_import(NAME, reported - 1, 5).unwrap();
     assert!(shared().is_pending, "that was an earlier import");
-    b.store.tagger.confirm_import(NAME, reported, future + 1).unwrap();
+    b.store.tagger().confirm_import(NAME, reported, future + 1).unwrap();
     assert_eq!((shared().time, shared().is_pending), (future + 1, false));
     assert_eq!(a.outcome(&[&b]).await, (new, "b".to_owned()));
 }
@@ -263,11 +263,11 @@ async fn an_image_can_be_pinned_by_its_index() {
         let name = reference().with_digest(document["digest"].as_str().unwrap());
         for (node, source) in [(&b, &a), (&c, &b)] {
             std::assert_matches!(node.pull(&name, &[source]).await.unwrap(), PeerPull::Copied(..));
-            node.store.remover.sweep().unwrap();
+            node.store.remover().sweep().unwrap();
             assert_eq!(node.store.catalog.find(&name).unwrap().unwrap().id, id);
         }
         for node in [&b, &c] {
-            node.store.remover.remove(&id).unwrap();
+            node.store.remover().remove(&id).unwrap();
             assert_eq!(fs::read_dir(node.store.root.join("blobs/sha256")).unwrap().count(), 0);
         }
     }
@@ -321,9 +321,9 @@ fn a_copy_from_the_registry_is_not_available_under_other_names() {
     let digest = manifest["digest"].as_str().unwrap();
     let own: ImageRef = reference().with_digest(digest).parse().unwrap();
     let other: ImageRef = format!("other.test/app@{digest}").parse().unwrap();
-    node.store.tagger.tag(&[(own.clone(), digest.to_owned())], Source::RegistryForPeers).unwrap();
+    node.store.tagger().tag(&[(own.clone(), digest.to_owned())], Source::RegistryForPeers).unwrap();
     for (name, is_available) in [(own, true), (other, false)] {
         assert_eq!(node.store.catalog.find_import(&name).unwrap().is_some(), is_available, "{name}");
-        assert_eq!(!node.store.provenance.readable_with(&name).unwrap().is_empty(), is_available, "{name}");
+        assert_eq!(!node.store.provenance().readable_with(&name).unwrap().is_empty(), is_available, "{name}");
     }
 }

@@ -15,11 +15,11 @@ fn name(text: &str) -> ImageRef {
 fn an_image_keeps_its_digest_and_outlives_its_names() {
     let dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(dir.path()).unwrap();
-    let created = store.tagger.create_image(CONFIG, &[], &[name("web:1")]).unwrap();
+    let created = store.tagger().create_image(CONFIG, &[], &[name("web:1")]).unwrap();
     let pushed = format!("sha256:{}", "1".repeat(64));
     let by_digest = format!("web@{pushed}");
-    store.tagger.set_remote(&name("web:1"), &created.manifest, &pushed).unwrap();
-    store.tagger.add_tag(&store.catalog.named_image("web:1").unwrap().unwrap(), &name("web:2")).unwrap();
+    store.tagger().set_remote(&name("web:1"), &created.manifest, &pushed).unwrap();
+    store.tagger().add_tag(&store.catalog.named_image("web:1").unwrap().unwrap(), &name("web:2")).unwrap();
     for text in ["web:2", &by_digest, &created.id, &created.id[7..], &created.id[7..12], &created.id[..19]] {
         assert_eq!(store.catalog.resolve(text).unwrap().as_ref(), Some(&created.id), "{text}");
     }
@@ -27,7 +27,7 @@ fn an_image_keeps_its_digest_and_outlives_its_names() {
         assert_eq!(store.catalog.resolve(text).unwrap(), None, "{text}");
     }
     let remove = |text: &str| {
-        store.tagger.remove_names(&created.id, &[name(text)]).unwrap();
+        store.tagger().remove_names(&created.id, &[name(text)]).unwrap();
         let image = store.catalog.named_image(&created.id).unwrap().expect("the image stays");
         image.tags.iter().chain(&image.digests).map(ImageRef::familiar).collect::<Vec<_>>()
     };
@@ -49,7 +49,7 @@ fn content_stays_until_its_last_lease_ends() {
     let (shared, private) = (write(&temporary, "shared"), write(&temporary, "private"));
     assert_eq!(persistent.add_blob(&shared).unwrap(), Some(6));
     let exist = || [&shared, &private].map(|digest| store.blobs.contains(digest));
-    store.remover.sweep().unwrap();
+    store.remover().sweep().unwrap();
     assert_eq!(exist(), [true, true]);
     drop((temporary, persistent));
     assert_eq!(exist(), [true, false]);

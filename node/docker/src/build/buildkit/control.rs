@@ -165,7 +165,7 @@ pub(super) fn session(
 }
 
 pub(super) fn workers(builds: &Builds) -> ListWorkersResponse {
-    let architecture = crate::platform::architecture().to_owned();
+    let architecture = corten_image::architecture().to_owned();
     let worker = WorkerRecord {
         id: "corten".to_owned(),
         platforms: vec![Platform { os: "linux".to_owned(), architecture, ..Platform::default() }],

@@ -4,7 +4,7 @@ mod mirror;
 mod receive;
 mod send;
 mod ssh;
-mod stat;
+pub(super) mod stat;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};

@@ -1,11 +1,11 @@
 //! Receives contexts from a session. A blocking thread writes the files, and ends when the future is dropped.
 
-use std::io::{self, Read};
+use std::io;
 
 use bollard_buildkit_proto::moby::upload::v1::BytesMessage;
-use bytes::{Buf, Bytes};
 use corten_base::try_blocking;
 use corten_build::ContextRequest;
+use corten_image::ChunkReader;
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use prost::Message;
@@ -55,9 +55,9 @@ impl Session {
         metadata.insert("urlhost", MetadataValue::from_static("buildkit-session"));
         let incoming =
             self.call("/moby.upload.v1.Upload/Pull", metadata, futures::stream::empty::<BytesMessage>()).await?;
-        let (sender, messages) = mpsc::channel(QUEUE_LENGTH);
-        let written =
-            try_blocking(move || workspace.extract(Upload { messages, chunk: Bytes::new() }).map(|()| workspace));
+        let (sender, mut messages) = mpsc::channel::<BytesMessage>(QUEUE_LENGTH);
+        let chunks = std::iter::from_fn(move || Some(Ok(messages.blocking_recv()?.data)));
+        let written = try_blocking(move || workspace.extract(ChunkReader::new(chunks)).map(|()| workspace));
         tokio::try_join!(biased; forward(incoming, sender), written).map(|((), workspace)| workspace)
     }
 }
@@ -116,19 +116,4 @@ fn write_files(
     let size = mirror.size;
     mirror.finish().map_err(failed)?;
     Ok((size, transferred))
-}
-
-struct Upload {
-    messages: mpsc::Receiver<BytesMessage>,
-    chunk: Bytes,
-}
-
-impl Read for Upload {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty() {
-            let Some(message) = self.messages.blocking_recv() else { return Ok(0) };
-            self.chunk = message.data.into();
-        }
-        (&mut self.chunk).reader().read(buffer)
-    }
 }

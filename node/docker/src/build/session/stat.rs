@@ -33,7 +33,7 @@ pub(super) fn linux_mode(go: u32) -> u32 {
 }
 
 /// Converts `st_mode` to Go's mode.
-pub(super) fn go_mode(linux: u32) -> u32 {
+pub(crate) fn go_mode(linux: u32) -> u32 {
     let kind = TYPES.iter().find(|(_, kind)| *kind == FileType::from_raw_mode(linux)).map_or(0, |(bits, _)| *bits);
     let special = SPECIAL_BITS.iter().filter(|(_, bit)| linux & bit != 0).map(|(bit, _)| bit);
     kind | special.sum::<u32>() | (linux & 0o777)
