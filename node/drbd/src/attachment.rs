@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
 use corten_api::replication::Endpoint;
+use corten_base::if_found;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
@@ -38,10 +39,7 @@ pub(crate) struct Attempt {
 
 impl Attachment {
     pub(crate) fn load(dir: &Path, volume: &str) -> io::Result<Option<Self>> {
-        match std::fs::read(path(dir, volume)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
-        }
+        if_found(std::fs::read(path(dir, volume)))?.map(|bytes| Ok(serde_json::from_slice(&bytes)?)).transpose()
     }
 
     pub(crate) fn save(&self, dir: &Path, volume: &str) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
-use corten_base::Random;
+use corten_base::{Random, if_found};
 use sha2::{Digest, Sha256};
 
 use crate::relay::Setup;
@@ -42,10 +42,7 @@ pub(crate) fn is_running(run_dir: &Path, volume: &str) -> bool {
 
 /// Ends the relay, and with it the connection.
 pub(crate) fn stop(run_dir: &Path, volume: &str) -> io::Result<()> {
-    match fs::remove_file(path(run_dir, volume)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
+    if_found(fs::remove_file(path(run_dir, volume))).map(drop)
 }
 
 fn path(run_dir: &Path, volume: &str) -> PathBuf {

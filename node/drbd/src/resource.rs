@@ -5,6 +5,7 @@ use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use corten_base::if_found;
 use corten_replication::Disk;
 
 use crate::state::{self, State};
@@ -83,10 +84,8 @@ impl Resource {
 
     /// Returns `None` if there is no device.
     pub(crate) fn state(self) -> io::Result<Option<State>> {
-        match std::fs::read_to_string(STATE_FILE) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            text => State::parse(&text?, self.minor).map_err(io::Error::other),
-        }
+        let Some(text) = if_found(std::fs::read_to_string(STATE_FILE))? else { return Ok(None) };
+        State::parse(&text, self.minor).map_err(io::Error::other)
     }
 
     /// Returns a number that changes as the disk completes requests; `None` if it has none to complete.

@@ -7,6 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use corten_base::if_found;
+
 /// The epoch, kept in decimal in a file beside the certificates.
 #[derive(Debug)]
 pub struct KnownEpoch {
@@ -39,9 +41,6 @@ impl KnownEpoch {
 
     /// Makes the machine accept any epoch again.
     pub fn forget(self) -> io::Result<()> {
-        match std::fs::remove_file(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
+        if_found(std::fs::remove_file(&self.path)).map(drop)
     }
 }

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corten_base::Timestamp;
+use corten_base::{Timestamp, if_found};
 use corten_log_query::{Line, MAX_LINE_BYTES};
 
 use crate::entry::STREAMS;
@@ -57,17 +57,17 @@ impl Log {
     pub(crate) fn open(&self, number: u64) -> io::Result<Option<File>> {
         let name = numbered_name(self.attempt, number);
         if let Some(dir) = self.pod.live_dir.as_ref().map(|dir| dir.join(&self.container)) {
-            let current = optional(File::open(dir.join(format!("{}.log", self.attempt))))?;
+            let current = if_found(File::open(dir.join(format!("{}.log", self.attempt))))?;
             // Listed after it was opened, so that a rotation in between is noticed.
             let is_current = |file: &LogFile| file.is_current && (file.attempt, file.number) == (self.attempt, number);
             if current.is_some() && list(&dir)?.iter().any(is_current) {
                 return Ok(current);
             }
-            if let Some(rotated) = optional(File::open(dir.join(&name)))? {
+            if let Some(rotated) = if_found(File::open(dir.join(&name)))? {
                 return Ok(Some(rotated));
             }
         }
-        optional(File::open(self.pod.archive_dir.join(&self.container).join(name)))
+        if_found(File::open(self.pod.archive_dir.join(&self.container).join(name)))
     }
 
     /// Returns the position after the last complete entry, and when the log was last written.
@@ -143,14 +143,7 @@ pub(crate) fn list(dir: &Path) -> io::Result<Vec<LogFile>> {
 }
 
 fn children(dir: &Path, is_wanted: fn(&fs::FileType) -> bool) -> io::Result<Vec<String>> {
-    let entries = optional(fs::read_dir(dir))?.into_iter().flatten().flatten();
+    let entries = if_found(fs::read_dir(dir))?.into_iter().flatten().flatten();
     let wanted = entries.filter(|entry| entry.file_type().is_ok_and(|kind| is_wanted(&kind)));
     Ok(wanted.filter_map(|entry| entry.file_name().into_string().ok()).collect())
-}
-
-fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use std::{fs, io};
 
-use corten_base::Program;
+use corten_base::{Program, if_found};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
@@ -200,8 +200,6 @@ async fn receive(stream: &mut UnixStream) -> io::Result<Vec<OwnedFd>> {
 }
 
 fn bind(path: &Path) -> io::Result<net::UnixListener> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => net::UnixListener::bind(path),
-    }
+    if_found(fs::remove_file(path))?;
+    net::UnixListener::bind(path)
 }

@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -11,7 +10,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
-use corten_base::{THIS_BINARY, blocking};
+use corten_base::{THIS_BINARY, blocking, if_found};
 use corten_release::Content;
 use tokio::sync::OnceCell;
 
@@ -122,11 +121,9 @@ impl Installation {
     pub fn discard(&self) -> anyhow::Result<()> {
         let directory = self.directory();
         let deselected = fs::remove_file(directory.join(SELECTION)).and_then(|()| corten_base::sync_dir(&directory));
-        let unless_missing =
-            |error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) };
-        deselected
-            .or_else(unless_missing)
-            .and_then(|()| fs::remove_dir_all(&directory).or_else(unless_missing))
+        if_found(deselected)
+            .and_then(|_| if_found(fs::remove_dir_all(&directory)))
+            .map(drop)
             .with_context(|| format!("cannot remove {}", directory.display()))
     }
 

@@ -7,6 +7,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use corten_base::if_found;
 use rustix::io::Errno;
 
 use crate::ioctl::{Buffer, Request};
@@ -43,10 +44,7 @@ pub(crate) fn create_subvolume(path: &Path) -> io::Result<()> {
 /// Deletes a subvolume with its files, if it exists.
 pub(crate) fn delete_subvolume(path: &Path) -> io::Result<()> {
     let (parent, name) = split(path)?;
-    match Buffer::new().with(8, name).call(&parent, Request::BtrfsDeleteSubvolume) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result.map(drop),
-    }
+    if_found(Buffer::new().with(8, name).call(&parent, Request::BtrfsDeleteSubvolume)).map(drop)
 }
 
 /// The snapshot is durable when this returns.
