@@ -7,8 +7,8 @@ const HEADER: &str = "# Records in the store
 
 <!-- Generated from the declarations that bin/roles/src/formats.rs lists. -->
 
-The servers keep this state as JSON beside the Kubernetes objects. A key that ends with a slash is a prefix. A server that cannot read an
-upgrade, a rotation or the alerts names the record, and leaves it as it is.
+The servers keep this state as JSON beside the Kubernetes objects. A key that ends with a slash is a prefix. A server that cannot read a
+user, a revocation, an upgrade, a rotation or the alerts names the record, and leaves it as it is. It refuses that user's requests.
 The [other formats](../operations/upgrade.md#format-versions) have their versions too.
 
 | Content | Key | Version |
@@ -18,10 +18,12 @@ The [other formats](../operations/upgrade.md#format-versions) have their version
 fn all() -> impl Iterator<Item = Format> {
     let features = [
         vec![corten_server::SERVERS.format()],
+        corten_apiserver::formats(),
         corten_maintenance::formats(),
         corten_ca_rotation::formats(),
         corten_alerts::formats(),
         corten_health::formats(),
+        corten_registry::formats(),
         corten_cluster_images::formats(),
     ];
     features.into_iter().flatten()

@@ -57,7 +57,7 @@ pub use handlers::documents::RouteRequest;
 pub use identity::Identity;
 pub use kubelet::{NodeDialer, NodeStream};
 pub use server::{Caller, Config, Extension, Server, Service, StartError, decode_static_pod};
-pub use server::{FeedSource, HistoryConfig, KeyUser, PeerTransport};
+pub use server::{FeedSource, HistoryConfig, KeyUser, PeerTransport, formats};
 pub use storage::encode as encode_stored;
 pub use version::KUBERNETES_VERSION;
 

@@ -109,6 +109,11 @@ impl<T: Serialize + DeserializeOwned> Record<T> {
         snapshot.get(self.key.as_bytes()).map(|entry| self.decode(entry)).transpose()
     }
 
+    /// Returns the condition that it is as in a snapshot. It fails for an unreadable value, which must not be replaced.
+    pub fn unchanged(&self, snapshot: &Snapshot) -> Result<Compare, StoreError> {
+        self.read(snapshot).map(|_| self.is_at(self.revision(snapshot)))
+    }
+
     /// Returns the members of a set by name.
     pub fn all<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = (&'a str, Result<T, StoreError>)> {
         snapshot.below(&self.key).map(|(name, entry)| (name, self.decode(entry)))

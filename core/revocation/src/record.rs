@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use corten_base::{Random, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Revocations by user name.
@@ -35,13 +36,14 @@ impl TryFrom<String> for Generation {
 }
 
 /// The latest revocation of a name. A later record compares as greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Revocation {
     /// The store's epoch, which orders the records on both sides of a restore.
     epoch: u64,
     sequence: u64,
     /// The generation of the valid credentials.
+    #[schemars(with = "String")]
     pub generation: Generation,
     /// Whether ID tokens, which carry no generation, are accepted again.
     pub allows_id_tokens: bool,

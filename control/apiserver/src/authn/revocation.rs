@@ -1,15 +1,15 @@
 //! The stored revocations, and their effect on an authenticated user.
 
-use bytes::Bytes;
 use corten_api::status::Status;
 use corten_revocation::{Generation, List, Revocation};
-use corten_store::Snapshot;
-use serde::de::DeserializeOwned;
+use corten_store::{Record, Snapshot};
 
 use super::{Authenticator, CREDENTIAL_ID_KEY, origin, peer, user_token};
 use crate::identity::Identity;
+use crate::storage;
 
-pub(crate) const PREFIX: &str = corten_store::REVOCATIONS_PREFIX;
+/// The revocations by name.
+pub(crate) static REVOKED: Record<Revocation> = Record::new("the revocations", corten_store::REVOCATIONS_PREFIX, 1);
 /// A key in a user's `extra`.
 const GENERATION_KEY: &str = "corten.dev/credential-generation";
 const TOKENS_PREFIX: &str = "system:user-tokens:";
@@ -20,28 +20,15 @@ pub(crate) fn tokens_name(user: &str) -> String {
     format!("{TOKENS_PREFIX}{user}")
 }
 
-pub(crate) fn key(name: &str) -> Bytes {
-    format!("{PREFIX}{name}").into()
-}
-
-/// Returns the revocation of a name in the store.
+/// Returns the revocation of a name in the store, if there is a readable one.
 #[must_use]
 pub fn stored(snapshot: &Snapshot, name: &str) -> Option<Revocation> {
-    serde_json::from_slice(&snapshot.get(&key(name))?.value).ok()
+    REVOKED.named(name).read(snapshot).ok().flatten()
 }
 
+/// Returns the readable revocations. [`Authenticator::check_revocation`] refuses the names of the others.
 pub(crate) fn all_stored(snapshot: &Snapshot) -> List {
-    records(snapshot, PREFIX).collect()
-}
-
-/// Returns the JSON values below a prefix, by the rest of their keys.
-pub(super) fn records<T: DeserializeOwned>(
-    snapshot: &Snapshot,
-    prefix: &'static str,
-) -> impl Iterator<Item = (String, T)> {
-    snapshot.prefix(prefix.as_bytes()).filter_map(move |(key, entry)| {
-        Some((str::from_utf8(&key[prefix.len()..]).ok()?.to_owned(), serde_json::from_slice(&entry.value).ok()?))
-    })
+    REVOKED.all(snapshot).filter_map(|(name, revocation)| Some((name.to_owned(), revocation.ok()?))).collect()
 }
 
 /// Whether a name belongs to the cluster itself, and not to a person.
@@ -62,17 +49,21 @@ impl Authenticator {
         stored(&self.storage.snapshot(), name).max(self.revocations.get(name))
     }
 
-    /// Fails if the credential that authenticated this user is revoked.
+    /// Fails if the credential that authenticated this user is revoked, or may be because a revocation is unreadable.
     pub(crate) fn check_revocation(&self, user: &Identity) -> Result<(), Status> {
+        let latest = |name: &str| {
+            let stored = REVOKED.named(name).read(&self.storage.snapshot()).map_err(storage::unavailable);
+            stored.map(|stored| stored.max(self.revocations.get(name)))
+        };
         let refuse = |Revocation { time, .. }, cause: &str| {
             let message = format!("this credential of user {} was revoked at {time:.0}{cause}", user.name);
             Err(Status::failure(401, "Unauthorized", message))
         };
-        if let Some(own) = self.revocation(&user.name).filter(|revocation| is_revoked(user, revocation)) {
+        if let Some(own) = latest(&user.name)?.filter(|revocation| is_revoked(user, revocation)) {
             return refuse(own, "");
         }
         for name in origin::names_of(user) {
-            if let Some(other) = self.revocation(&name).filter(|revocation| predates(user, revocation)) {
+            if let Some(other) = latest(&name)?.filter(|revocation| predates(user, revocation)) {
                 let name = name.strip_prefix(TOKENS_PREFIX).unwrap_or(&name);
                 let cause = if name == user.name { String::new() } else { format!(", with those of {name}") };
                 return refuse(other, &cause);

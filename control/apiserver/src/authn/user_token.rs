@@ -3,18 +3,20 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use corten_api::status::Status;
 use corten_base::{Random, Timestamp};
 use corten_revocation::{Generation, Revocation};
-use corten_store::Snapshot;
+use corten_store::{Record, Snapshot};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{Authenticator, CREDENTIAL_ID_KEY, origin, revocation};
 use crate::identity::Identity;
+use crate::storage;
 
-const KEY_PREFIX: &str = "/registry/corten-access/v1/users/";
+/// The users by name.
+pub(crate) static STORED_USERS: Record<StoredUser> = Record::new("the users", "/registry/corten-access/v1/users/", 1);
 const TOKEN_PREFIX: &str = "corten-user.";
 /// The start of a credential ID, which the token's hash follows.
 pub(super) const ID_PREFIX: &str = "TokenSHA256=";
@@ -24,35 +26,33 @@ const MIN_REPORTED_LIFETIME: Duration = Duration::from_hours(14 * 24);
 const MAX_REPORTED: usize = 10;
 
 /// A user.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Record {
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct StoredUser {
     /// The namespace of its kubeconfig's context.
     pub(crate) namespace: Option<String>,
     /// Oldest first. Those that have ended stay, so that their holders learn why.
     pub(crate) tokens: Vec<Token>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Token {
     sha256: String,
     /// The generations of its [`revocations`] when it was issued.
     #[serde(default, alias = "generation", deserialize_with = "origin::one_or_many")]
+    #[schemars(with = "Vec<String>")]
     pub(crate) generations: Vec<Generation>,
     issued: Timestamp,
     pub(crate) expires: Timestamp,
 }
 
-impl Record {
-    pub(crate) fn key(name: &str) -> Bytes {
-        format!("{KEY_PREFIX}{name}").into()
+impl StoredUser {
+    pub(crate) fn find(snapshot: &Snapshot, name: &str) -> Result<Option<Self>, Status> {
+        STORED_USERS.named(name).read(snapshot).map_err(storage::unavailable)
     }
 
-    pub(crate) fn find(snapshot: &Snapshot, name: &str) -> Option<Self> {
-        serde_json::from_slice(&snapshot.get(&Self::key(name))?.value).ok()
-    }
-
+    /// Returns the users whose records are readable.
     pub(crate) fn all(snapshot: &Snapshot) -> impl Iterator<Item = (String, Self)> {
-        revocation::records(snapshot, KEY_PREFIX)
+        STORED_USERS.all(snapshot).filter_map(|(name, user)| Some((name.to_owned(), user.ok()?)))
     }
 
     /// Returns the token that expires last, of those that are not revoked.
@@ -96,7 +96,7 @@ pub(crate) fn parse(token: &str) -> Option<(&str, String)> {
 /// Returns the users whose last token expires soon, earliest first.
 #[must_use]
 pub fn expiring_users(snapshot: &Snapshot, now: Timestamp) -> Vec<(String, Timestamp)> {
-    let expiring = Record::all(snapshot).filter_map(|(name, record)| {
+    let expiring = StoredUser::all(snapshot).filter_map(|(name, record)| {
         let token = record.last_token(&revocations(&name, |name| revocation::stored(snapshot, name)))?;
         (token.expires_soon(now) && token.lifetime() >= MIN_REPORTED_LIFETIME).then_some((name, token.expires))
     });
@@ -128,7 +128,7 @@ impl Authenticator {
     }
 
     fn find_token(&self, name: &str, sha256: &str) -> Option<Token> {
-        Record::find(&self.storage.snapshot(), name)?.tokens.into_iter().find(|token| token.sha256 == sha256)
+        StoredUser::find(&self.storage.snapshot(), name).ok()??.tokens.into_iter().find(|token| token.sha256 == sha256)
     }
 }
 

@@ -53,6 +53,7 @@ use crate::outbound::Outbound;
 use crate::sessions::Sessions;
 use crate::storage::Storage;
 use crate::write::Pipeline;
+pub use access::formats;
 pub use extension::{Caller, Extension};
 pub use feed::FeedSource;
 pub use history::{HistoryConfig, PeerTransport};

@@ -297,3 +297,20 @@ async fn a_running_server_stores_a_lost_revocation_again() {
         let _ = tokio::time::timeout(std::time::Duration::from_secs(10), watch.next()).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn unreadable_users_and_revocations_admit_nobody_and_are_not_replaced() {
+    for prefix in [corten_store::REVOCATIONS_PREFIX, "/registry/corten-access/v1/users/"] {
+        let cluster = Cluster::new().await;
+        let token = cluster.issue(&add("dev", &["shop/view"])).await;
+        assert_eq!(cluster.send(&token, ("GET", PODS), "").await.status(), 200);
+        let (store, later) = (&cluster.api.store, corten_store::Record::<String>::new("", prefix, 2).named("dev"));
+        later.write(store, &"a later format".to_owned(), later.revision(&store.snapshot())).await.unwrap();
+
+        let code = cluster.send(&token, ("GET", PODS), "").await.status().as_u16();
+        assert!([401, 503].contains(&code), "{prefix}: {code}");
+        let (code, status) = cluster.api.post(USERS, &renew("dev", true)).await;
+        assert!(code == 503 && status["message"].to_string().contains("cannot read the record"), "{prefix}: {status}");
+        assert_eq!(later.read(&store.snapshot()).unwrap().unwrap(), "a later format");
+    }
+}

@@ -7,17 +7,17 @@ use async_trait::async_trait;
 use corten_admin_api::routes::REVOCATIONS;
 use corten_api::status::Status;
 use corten_revocation::{Revocations, Version};
-use corten_store::{Role, Store};
+use corten_store::{Changes, Role, Store};
 use futures::FutureExt;
 use http::Method;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::{Server, commit};
-use crate::authn::revocation;
+use crate::authn::revocation::{self, REVOKED};
 use crate::identity::Identity;
 use crate::server::FeedSource;
-use crate::storage::{self, Storage};
+use crate::storage::Storage;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// An external etcd limits the size of a transaction.
@@ -42,32 +42,32 @@ pub(super) fn start(server: &Arc<Server>) {
 }
 
 async fn follow(store: &Store, list: &Revocations) {
+    let mut changes = Changes::of(store, &[REVOKED.key()]);
     loop {
-        let revision = store.revision();
         list.merge(revocation::all_stored(&store.snapshot()));
-        storage::changed(store, revocation::PREFIX.into(), revision).await;
+        changes.next().await;
     }
 }
 
 /// Stores the revocations that this machine had saved, and that a restore or a recovery has lost. An external etcd
 /// can be restored while the server runs.
 async fn write_back(storage: &Storage, list: &Revocations) {
+    let mut changes = Changes::of(storage.store(), &[REVOKED.key()]);
     loop {
-        let known = list.list();
-        let snapshot = storage.snapshot();
-        let lost = known.into_iter().filter(|(name, record)| revocation::stored(&snapshot, name) < Some(*record));
-        let records: Vec<_> =
-            lost.take(MAX_WRITES).map(|(name, record)| (revocation::key(&name), json!(record))).collect();
-        let count = records.len();
-        if count == 0 {
-            let revision = snapshot.revision();
-            drop(snapshot);
-            storage::changed(storage.store(), revocation::PREFIX.into(), revision).await;
-            continue;
-        }
-        match commit(storage, &snapshot, &[], records).await {
-            Ok(true) => tracing::info!(count, "stored revocations that the store had lost"),
-            _ => tokio::time::sleep(RETRY_DELAY).await,
+        let (known, snapshot) = (list.list(), storage.snapshot());
+        let lost = known.iter().filter_map(|(name, revocation)| {
+            let stored = REVOKED.named(name);
+            let is_lost = stored.read(&snapshot).is_ok_and(|found| found < Some(*revocation));
+            is_lost.then(|| (stored.unchanged(&snapshot), stored.put(revocation)))
+        });
+        let (unchanged, writes): (Vec<_>, Vec<_>) = lost.take(MAX_WRITES).unzip();
+        drop((known, snapshot));
+        match writes.len() {
+            0 => changes.next().await,
+            count => match commit(storage, unchanged, writes).await {
+                Ok(true) => tracing::info!(count, "stored revocations that the store had lost"),
+                _ => tokio::time::sleep(RETRY_DELAY).await,
+            },
         }
     }
 }

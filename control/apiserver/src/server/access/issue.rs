@@ -7,14 +7,13 @@ use corten_admin_api::users::{Grant, KubeconfigRequest};
 use corten_api::status::Status;
 use corten_pki::UserKubeconfig;
 use corten_revocation::Revocation;
-use corten_store::{Op, Txn};
+use corten_store::Txn;
 use http::Uri;
-use serde_json::json;
 
 use super::bindings::{self, Binding};
 use super::{Operation, commit, concurrent_change, conflict, names, not_found};
-use crate::authn::revocation;
-use crate::authn::user_token::{self, Record, Token};
+use crate::authn::revocation::{self, REVOKED};
+use crate::authn::user_token::{self, STORED_USERS, StoredUser, Token};
 
 const MAX_USERS: usize = 4096;
 const MAX_GRANTS: usize = 128;
@@ -32,14 +31,15 @@ impl Operation {
         if !(1..=MAX_GRANTS).contains(&grants.len()) {
             return Err(Status::bad_request(format!("a user needs 1 to {MAX_GRANTS} role bindings")));
         }
-        let mut record = Record::find(&self.snapshot, name).unwrap_or_default();
+        let earlier = StoredUser::find(&self.snapshot, name)?;
+        let mut record = earlier.clone().unwrap_or_default();
         if record.last_token(&self.token_revocations(name)).is_some() {
             return Err(conflict(format!(
                 "the user {name} exists: `corten user renew {name}` prints another kubeconfig; to replace its roles, \
                  revoke it first"
             )));
         }
-        if record.tokens.is_empty() && Record::all(&self.snapshot).count() >= MAX_USERS {
+        if record.tokens.is_empty() && STORED_USERS.names(&self.snapshot).count() >= MAX_USERS {
             return Err(conflict(format!(
                 "the cluster has {MAX_USERS} users: reuse a name, or use an OpenID provider"
             )));
@@ -55,11 +55,8 @@ impl Operation {
         // The record comes first: of two callers that add one name, only one may bind roles to it.
         self.issue(name, record, request, None).await?;
         if let Err(status) = self.replace_bindings(&bound.managed, &planned).await {
-            let key = Record::key(name);
-            let undo = match self.snapshot.get(&key) {
-                Some(earlier) => Op::Put { key: key.clone(), value: earlier.value.clone(), stamp: None, lease: 0 },
-                None => Op::Delete { key },
-            };
+            let stored = STORED_USERS.named(name);
+            let undo = earlier.map_or_else(|| stored.delete(), |earlier| stored.put(&earlier));
             self.storage().transact(Txn { compare: Vec::new(), then: vec![undo] }).await?;
             return Err(status);
         }
@@ -77,7 +74,7 @@ impl Operation {
         revoke_old: bool,
     ) -> Result<(), Status> {
         let unknown = || not_found(format!("there is no user {name:?}: see `corten user list`"));
-        let record = Record::find(&self.snapshot, name).ok_or_else(unknown)?;
+        let record = StoredUser::find(&self.snapshot, name)?.ok_or_else(unknown)?;
         let revoked = || conflict(format!("the user {name} is revoked: `corten user add` adds it again"));
         let old_expiry = record.last_token(&self.token_revocations(name)).ok_or_else(revoked)?.expires;
         self.manageable_bindings(name)?;
@@ -121,7 +118,7 @@ impl Operation {
     async fn issue(
         &mut self,
         name: &str,
-        mut record: Record,
+        mut record: StoredUser,
         request: &KubeconfigRequest,
         new_revocation: Option<(&str, Revocation)>,
     ) -> Result<(), Status> {
@@ -143,10 +140,12 @@ impl Operation {
         let (secret, mut token) = Token::generate(name, now, expires, self.storage().random());
         token.generations = revocations.iter().map(|revocation| revocation.generation).collect();
         record.tokens.push(token);
-        let mut records = vec![(Record::key(name), json!(record))];
-        records.extend(new_revocation.map(|(scope, new)| (revocation::key(scope), json!(new))));
-        let read = [revocation::key(name), revocation::key(&revocation::tokens_name(name))];
-        if !commit(self.storage(), &self.snapshot, &read, records).await? {
+        let (stored, snapshot) = (STORED_USERS.named(name), &self.snapshot);
+        let mut writes = vec![stored.put(&record)];
+        writes.extend(new_revocation.map(|(scope, new)| REVOKED.named(scope).put(&new)));
+        let [own, of_tokens] =
+            [name, &revocation::tokens_name(name)].map(|name| REVOKED.named(name).unchanged(snapshot));
+        if !commit(self.storage(), [stored.unchanged(snapshot), own, of_tokens], writes).await? {
             return Err(concurrent_change(name));
         }
         tracing::info!(user = name, by = self.caller.name, %expires, "issued a token");

@@ -12,7 +12,6 @@ mod revoke;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use corten_admin_api::Route;
 use corten_admin_api::routes::{REMOVE_NODE, USERS};
 use corten_admin_api::users::{Action, Change, NodeRemoval, Outcome, User};
@@ -20,15 +19,15 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use corten_pki::Pki;
 use corten_revocation::{Revocation, Revocations};
-use corten_store::{Compare, Op, Snapshot, Txn, cluster_version};
+use corten_store::{Compare, Format, Op, Snapshot, StoreError, Txn, cluster_version};
 use futures::FutureExt;
 use http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Server;
-use crate::authn::user_token::{self, Record};
+use crate::authn::revocation::REVOKED;
+use crate::authn::user_token::{self, STORED_USERS, StoredUser};
 use crate::handlers::documents::RouteRequest;
 use crate::identity::Identity;
 use crate::storage::{self, Storage};
@@ -46,6 +45,12 @@ struct Operation {
     /// The node names of the servers.
     servers: Vec<String>,
     outcome: Outcome,
+}
+
+/// Describes the records of users and revocations.
+#[must_use]
+pub fn formats() -> Vec<Format> {
+    vec![STORED_USERS.format(), REVOKED.format()]
 }
 
 impl Server {
@@ -102,8 +107,8 @@ impl Operation {
                      or remove the others",
                 ));
             }
-            (REMOVE_NODE, &Method::POST) => self.remove_node(&decode(request)?).await?,
-            (USERS, &Method::POST) => self.change(decode(request)?).await?,
+            (REMOVE_NODE, &Method::POST) => self.remove_node(&request.json()?).await?,
+            (USERS, &Method::POST) => self.change(request.json()?).await?,
             _ => return Err(Status::method_not_allowed()),
         }
         Ok(json!(self.outcome))
@@ -120,10 +125,10 @@ impl Operation {
 
     fn list(&self) -> Vec<User> {
         let revoked = self.server.revocations().list().into_keys().filter(|name| names::revocable(name).is_ok());
-        let mut records: BTreeMap<String, Record> = revoked.map(|name| (name, Record::default())).collect();
-        records.extend(Record::all(&self.snapshot));
+        let mut records: BTreeMap<String, StoredUser> = revoked.map(|name| (name, StoredUser::default())).collect();
+        records.extend(StoredUser::all(&self.snapshot));
         let bindings = bindings::all(&self.snapshot);
-        let describe = |(name, record): (String, Record)| {
+        let describe = |(name, record): (String, StoredUser)| {
             let revocation = self.revocation(&name);
             let revocations = self.token_revocations(&name);
             let token = record.last_token(&revocations);
@@ -203,9 +208,9 @@ impl Operation {
 /// The audit log has no bodies of these routes, and a renewal or a revocation may write no object.
 fn annotate_audit_event(route: Route, request: &RouteRequest) {
     let change = if route == REMOVE_NODE {
-        decode(request).map(|removal: NodeRemoval| format!("remove {}", removal.name))
+        request.json().map(|removal: NodeRemoval| format!("remove {}", removal.name))
     } else {
-        decode(request).map(|Change { name, action }| match action {
+        request.json().map(|Change { name, action }| match action {
             Action::Add { .. } => format!("add {name}"),
             Action::Renew { .. } => format!("renew {name}"),
             Action::Revoke { .. } => format!("revoke {name}"),
@@ -217,19 +222,14 @@ fn annotate_audit_event(route: Route, request: &RouteRequest) {
     }
 }
 
-/// Writes records unless one of the `read` keys, or their own, has changed since the snapshot. Returns whether it did.
+/// Applies writes if the records that they rest on are readable and unchanged. Returns whether it did.
 async fn commit(
     storage: &Storage,
-    snapshot: &Snapshot,
-    read: &[Bytes],
-    records: Vec<(Bytes, Value)>,
+    unchanged: impl IntoIterator<Item = Result<Compare, StoreError>>,
+    then: Vec<Op>,
 ) -> Result<bool, Status> {
-    let unchanged =
-        |key: &Bytes| Compare::ModRevision(key.clone(), snapshot.get(key).map_or(0, |entry| entry.mod_revision));
-    let compare = records.iter().map(|(key, _)| key).chain(read).map(unchanged).collect();
-    let put = |(key, value): (Bytes, Value)| Op::Put { key, value: value.to_string().into(), stamp: None, lease: 0 };
-    let outcome = storage.transact(Txn { compare, then: records.into_iter().map(put).collect() }).await?;
-    Ok(matches!(outcome, corten_store::Outcome::Committed { .. }))
+    let compare = unchanged.into_iter().collect::<Result<_, _>>().map_err(storage::unavailable)?;
+    Ok(matches!(storage.transact(Txn { compare, then }).await?, corten_store::Outcome::Committed { .. }))
 }
 
 /// Returns the objects of a resource that match.
@@ -245,10 +245,6 @@ fn objects(
 
 fn name_of(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
-}
-
-fn decode<T: DeserializeOwned>(request: &RouteRequest) -> Result<T, Status> {
-    serde_json::from_slice(&request.body).map_err(|error| Status::bad_request(error.to_string()))
 }
 
 fn conflict(message: impl Into<String>) -> Status {

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use corten_api::status::Status;
 use corten_revocation::{NODE_PATH, Revocation};
+use corten_store::Snapshot;
 use futures::StreamExt;
-use serde_json::json;
 
 use super::{Operation, bindings, commit, concurrent_change, conflict, name_of, not_found, objects};
-use crate::authn::user_token::Record;
+use crate::authn::revocation::REVOKED;
+use crate::authn::user_token::STORED_USERS;
 use crate::authn::{CREDENTIAL_ID_KEY, SECRET_TYPE, revocation};
 use crate::handlers::fan_out::{FanOut, NodeError};
 use crate::identity::Identity;
@@ -22,7 +23,7 @@ const MAX_CONFIRMATION_BYTES: usize = 4096;
 
 impl Operation {
     pub(super) async fn revoke_user(&mut self, name: &str, force: bool) -> Result<(), Status> {
-        let is_added = Record::find(&self.snapshot, name).is_some();
+        let is_added = STORED_USERS.named(name).exists(&self.snapshot);
         if !is_added {
             self.authorize_impersonation(name, "is not from `corten user add`")?;
         }
@@ -85,7 +86,7 @@ impl Operation {
         let unknown = || not_found(format!("the user {name:?} has no blocked ID tokens: see `corten user list`"));
         let mut record = self.revocation(name).ok_or_else(unknown)?;
         record.allows_id_tokens = true;
-        if !commit(self.storage(), &self.snapshot, &[], vec![(revocation::key(name), json!(record))]).await? {
+        if !self.replace(&self.snapshot, name, &record).await? {
             return Err(concurrent_change(name));
         }
         tracing::info!(user = name, by = self.caller.name, "unblocked a user");
@@ -119,7 +120,7 @@ impl Operation {
             )));
         }
         let previous = self.revocation(name);
-        if previous.is_none() && self.snapshot.prefix(revocation::PREFIX.as_bytes()).count() >= MAX_REVOCATIONS {
+        if previous.is_none() && REVOKED.names(&self.snapshot).count() >= MAX_REVOCATIONS {
             return Err(conflict(format!("the cluster has its maximum of {MAX_REVOCATIONS} revoked names")));
         }
         let epoch = self.storage().store().epoch().unwrap_or_default();
@@ -131,12 +132,18 @@ impl Operation {
         for _ in 0..MAX_ATTEMPTS {
             let snapshot = self.storage().store().read().await.map_err(storage::unavailable)?;
             let record = self.plan_revocation(name)?;
-            if commit(self.storage(), &snapshot, &[], vec![(revocation::key(name), json!(record))]).await? {
+            if self.replace(&snapshot, name, &record).await? {
                 tracing::info!(user = name, by = self.caller.name, "revoked the credentials of a user");
                 return Ok(record);
             }
         }
         Err(concurrent_change(name))
+    }
+
+    /// Stores a name's revocation, unless it has changed since the snapshot. Returns whether it did.
+    async fn replace(&self, snapshot: &Snapshot, name: &str, revocation: &Revocation) -> Result<bool, Status> {
+        let stored = REVOKED.named(name);
+        commit(self.storage(), [stored.unchanged(snapshot)], vec![stored.put(revocation)]).await
     }
 
     /// Reports the machines on which a revocation is in effect. A server's node shares the list of its API server.
