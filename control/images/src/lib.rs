@@ -57,6 +57,7 @@ pub fn start(
             name: cx.name().to_owned(),
             store: cx.store.clone(),
             servers,
+            jobs: cx.jobs.clone(),
             copies: options.image_copies.into(),
         }),
         random,

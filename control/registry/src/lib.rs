@@ -132,3 +132,9 @@ impl Default for Limits {
         }
     }
 }
+
+/// Describes the records of this crate.
+#[must_use]
+pub fn formats() -> Vec<corten_store::Format> {
+    cluster::formats().into_iter().chain([orphans::CONTENT.format()]).collect()
+}

@@ -2,23 +2,21 @@
 //!
 //! The content stays in place, because workloads elsewhere may name it and the namespace may be restored. For the users
 //! of the later namespace it is absent, until someone pushes it again.
-//!
-//! ```text
-//! /registry/corten-images/orphans/repositories/<name>       empty; stays, because nodes may cache the old images
-//! /registry/corten-images/orphans/content/<name>@<digest>   the deleted namespace that had this manifest or blob
-//! ```
 
-use bytes::Bytes;
-use corten_store::{Snapshot, Store};
+use corten_store::{Record, Snapshot, Store};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{Digest, Name};
 
+/// With a name, an empty key. It stays, because nodes may cache the old images.
 pub(crate) const REPOSITORIES: &str = "/registry/corten-images/orphans/repositories/";
-pub(crate) const CONTENT: &str = "/registry/corten-images/orphans/content/";
+/// By `<name>@<digest>`: the deleted namespace that had this manifest or blob.
+pub(crate) static CONTENT: Record<Orphan> =
+    Record::new("the images of deleted namespaces", "/registry/corten-images/orphans/content/", 1);
 
-/// A damaged record has no owner, so its content stays hidden.
-#[derive(Default, Serialize, Deserialize)]
+/// An unreadable record has no owner, so its content stays hidden.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Orphan {
     pub(crate) namespace_uid: String,
@@ -65,9 +63,9 @@ impl Hidden {
 }
 
 pub(crate) fn read(snapshot: &Snapshot, repository: &str, digest: &str) -> Option<Orphan> {
-    snapshot.get(&key(repository, digest)).map(|entry| serde_json::from_slice(&entry.value).unwrap_or_default())
+    record(repository, digest).read(snapshot).unwrap_or_else(|_| Some(Orphan::default()))
 }
 
-pub(crate) fn key(repository: &str, digest: &str) -> Bytes {
-    format!("{CONTENT}{repository}@{digest}").into()
+pub(crate) fn record(repository: &str, digest: &str) -> Record<Orphan> {
+    CONTENT.named(&format!("{repository}@{digest}"))
 }

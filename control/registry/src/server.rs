@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{FORWARDED_FOR, Ledger, Replica};
+use crate::cluster::{FORWARDED_FOR, Ledger, Repair, Replica};
 use crate::collector::Collector;
 use crate::error::{Code, Result};
 use crate::handlers::{Handlers, Request};
@@ -60,9 +60,7 @@ impl Registry {
         );
         let replica = ledger
             .map(|ledger| Arc::new(Replica::new(ledger, Arc::clone(&storage), Arc::clone(&collector), limits.clone())));
-        if let Some(replica) = &replica {
-            tokio::spawn(cancel.clone().run_until_cancelled_owned(Arc::clone(replica).run().boxed()));
-        }
+        replica.iter().for_each(Repair::start);
         let collect = Arc::clone(&collector).run(Arc::clone(&storage), limits.push_grace);
         tokio::spawn(cancel.clone().run_until_cancelled_owned(collect));
         let uploads = Uploads::new(limits.clone(), random);

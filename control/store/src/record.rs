@@ -134,6 +134,12 @@ impl<T: Serialize + DeserializeOwned> Record<T> {
         Op::Put { key: self.key_bytes(), value: encode(value), stamp: None, lease: 0 }
     }
 
+    /// Returns the operation that writes a value, or deletes the record if there is none.
+    #[must_use]
+    pub fn put_or_delete(&self, value: Option<&T>) -> Op {
+        value.map_or_else(|| self.delete(), |value| self.put(value))
+    }
+
     /// Writes a value and returns its revision, or `None` if the last change is not that of `revision`.
     pub async fn write(&self, store: &Store, value: &T, revision: Revision) -> Result<Option<Revision>, StoreError> {
         Ok(match store.transact(Txn { compare: vec![self.is_at(revision)], then: vec![self.put(value)] }).await? {

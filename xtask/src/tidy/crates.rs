@@ -93,7 +93,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corten-cri", &["corten-agent", "corten-api", "corten-grpc"]),
     ("corten-hollow", &["corten-agent", "corten-api", "corten-client", "corten-node-settings"]),
     ("corten-build", &["corten-build-api", "corten-http", "corten-image", "corten-runtime"]),
-    ("corten-registry", &["corten-admin-api", "corten-image", "corten-store"]),
+    ("corten-registry", &["corten-admin-api", "corten-image", "corten-jobs", "corten-store"]),
     (
         "corten-docker",
         &[

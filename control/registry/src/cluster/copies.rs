@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use corten_base::Backoff;
+use corten_jobs::{Job, Next, RunsOn, async_trait};
 use corten_store::Changes;
 use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep_until};
@@ -17,7 +19,66 @@ use crate::repository::Repository;
 
 /// Time for which the copies on an absent member still count, so that a restart causes no transfers.
 const ABSENCE_GRACE: Duration = Duration::from_secs(30);
-const RETRY: Backoff = Backoff::new(Duration::from_millis(500), 2, Duration::from_secs(5 * 60));
+
+/// Mirrors every change, and restores the number of copies.
+pub(crate) struct Repair {
+    replica: Arc<Replica>,
+    changes: Changes,
+    absent_since: BTreeMap<String, Instant>,
+    /// The members, and the holders whose copies count.
+    basis: (Members, Names),
+    /// The head of each repository that needed nothing more, given `basis`.
+    settled: HashMap<Name, u64>,
+}
+
+impl Repair {
+    pub(crate) fn start(replica: &Arc<Replica>) {
+        let cluster = &replica.ledger.cluster;
+        let changes = Changes::of(&cluster.store, &[cluster.servers.keys(), vec![REPOSITORIES]].concat());
+        let (absent_since, basis, settled) = Default::default();
+        let repair = Self { replica: Arc::clone(replica), changes, absent_since, basis, settled };
+        cluster.jobs.add("registry-copies", RunsOn::Each, repair);
+    }
+}
+
+#[async_trait]
+impl Job for Repair {
+    async fn pass(&mut self) -> anyhow::Result<Next> {
+        let (ledger, now) = (&self.replica.ledger, Instant::now());
+        if !ledger.is_active() {
+            self.absent_since.clear();
+            return Ok(Next::OnChange);
+        }
+        let members = ledger.members(&ledger.cluster.store.snapshot());
+        let absent = members.iter().filter(|(_, is_alive)| !**is_alive).map(|(server, _)| server);
+        self.absent_since =
+            absent.map(|server| (server.clone(), *self.absent_since.get(server).unwrap_or(&now))).collect();
+        let counts = |server: &&String| self.absent_since.get(*server).is_none_or(|since| now < *since + ABSENCE_GRACE);
+        let basis = (members.clone(), members.keys().filter(counts).cloned().collect());
+        if basis != self.basis {
+            self.basis = basis;
+            self.settled.clear();
+            // This also ends the backoff, because other servers may succeed where the previous ones have failed.
+            return Ok(Next::After(Duration::ZERO));
+        }
+        self.replica.repair_all(&self.basis.1, &mut self.settled).await.map(|()| Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        let counted = self.absent_since.iter().filter(|(server, _)| self.basis.1.contains(*server));
+        let expiry = counted.map(|(_, since)| *since + ABSENCE_GRACE).min();
+        tokio::select! {
+            () = self.changes.next() => {}
+            () = self.replica.invalidated.notified() => {}
+            Some(()) = OptionFuture::from(expiry.map(sleep_until)) => {}
+        }
+    }
+
+    /// A failed pass may have transferred whole layers.
+    fn backoff(&self) -> Backoff {
+        Backoff::new(Duration::from_millis(500), 2, Duration::from_mins(5))
+    }
+}
 
 impl Replica {
     /// Has a manifest that was just pushed copied to other servers. The error says why there are fewer copies than the
@@ -55,59 +116,16 @@ impl Replica {
         self.ledger.update(name, claim).await.map(drop)
     }
 
-    /// Mirrors every change, and restores the number of copies, until it is dropped.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let store = &self.ledger.cluster.store;
-        let mut absent_since: BTreeMap<String, Instant> = BTreeMap::new();
-        // The head of each repository that needed nothing more, given these members and the holders that count.
-        let mut settled: HashMap<Name, u64> = HashMap::new();
-        let mut basis = (Members::new(), Names::new());
-        let mut backoff = RETRY;
-        let mut changes = Changes::of(store, &[self.ledger.cluster.servers.keys(), vec![REPOSITORIES]].concat());
-        loop {
-            let mut wake_at = None;
-            if self.ledger.is_active() {
-                let now = Instant::now();
-                let members = self.ledger.members(&store.snapshot());
-                let absent = members.iter().filter(|(_, is_alive)| !**is_alive);
-                absent_since = absent
-                    .map(|(server, _)| (server.clone(), absent_since.get(server).copied().unwrap_or(now)))
-                    .collect();
-                let counts =
-                    |server: &&String| absent_since.get(*server).is_none_or(|since| now < *since + ABSENCE_GRACE);
-                let current = (members.clone(), members.keys().filter(counts).cloned().collect());
-                if current != basis {
-                    basis = current;
-                    settled.clear();
-                    backoff.reset();
-                }
-                let retry_at = match Box::pin(self.repair_all(&basis.1, &mut settled)).await {
-                    true => None,
-                    false => Some(Instant::now() + backoff.next_delay()),
-                };
-                if retry_at.is_none() {
-                    backoff.reset();
-                }
-                let expiries = absent_since.values().map(|since| *since + ABSENCE_GRACE).filter(|expiry| *expiry > now);
-                wake_at = expiries.chain(retry_at).min();
-            }
-            tokio::select! {
-                () = changes.next() => {}
-                () = self.invalidated.notified() => {}
-                Some(()) = OptionFuture::from(wake_at.map(sleep_until)) => {}
-            }
-        }
-    }
-
-    /// Returns whether all repositories are settled.
-    async fn repair_all(&self, counted: &Names, settled: &mut HashMap<Name, u64>) -> bool {
-        let Ok(snapshot) = self.ledger.snapshot().await else { return false };
+    /// Repairs the repositories that are not `settled`, and returns the last failure.
+    async fn repair_all(&self, counted: &Names, settled: &mut HashMap<Name, u64>) -> anyhow::Result<()> {
+        let snapshot = self.ledger.snapshot().await.map_err(|error| anyhow!(error.message))?;
         let mut names: BTreeSet<Name> = records::repositories(&snapshot).collect();
-        let mut is_settled = true;
+        let mut result = Ok(());
         if self.storage.exists() {
-            let stored = self.storage.repositories(|_| Ok(true)).await;
-            is_settled = stored.is_ok();
-            names.extend(stored.unwrap_or_default());
+            match self.storage.repositories(|_| Ok(true)).await {
+                Ok(stored) => names.extend(stored),
+                Err(error) => result = Err(anyhow!("cannot list the repositories: {}", error.message)),
+            }
         }
         settled.retain(|name, head| *head == records::head(&snapshot, name) && self.ledger.mirrored(name).is_some());
         drop(snapshot);
@@ -119,11 +137,11 @@ impl Replica {
                 Ok(head) => drop(settled.insert(name, head)),
                 Err(error) => {
                     tracing::warn!(repository = %name, error = error.message, "cannot replicate a repository; will retry");
-                    is_settled = false;
+                    result = Err(anyhow!("cannot replicate {name}: {}", error.message));
                 }
             }
         }
-        is_settled
+        result
     }
 
     /// Updates a mirror, and adds copies of the manifests whose first live holder is this server. Returns the head that

@@ -19,6 +19,7 @@ use std::io;
 use std::sync::Arc;
 
 use corten_base::KeyedMutex;
+use corten_jobs::Jobs;
 use corten_store::{Snapshot, Store};
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
@@ -26,10 +27,11 @@ use tokio::sync::Notify;
 use crate::collector::Collector;
 use crate::storage::Storage;
 use crate::{Incoming, Limits};
+pub(crate) use copies::Repair;
 pub(crate) use ledger::{Ledger, MAX_CHANGES};
 pub(crate) use peers::FORWARDED_FOR;
 pub use records::{Pushed, find, find_digests, is_recorded, only_on};
-pub(crate) use records::{manifests as recorded_manifests, repositories as recorded_repositories};
+pub(crate) use records::{formats, manifests as recorded_manifests, repositories as recorded_repositories};
 
 /// The servers by name, each with whether it is alive.
 pub type Members = BTreeMap<String, bool>;
@@ -42,6 +44,8 @@ pub struct Cluster {
     pub store: Store,
     /// The servers.
     pub servers: Arc<dyn Servers>,
+    /// The driver of the job that repairs the copies.
+    pub jobs: Jobs,
     /// The number of servers that keep each blob.
     pub copies: usize,
 }

@@ -1,30 +1,28 @@
-//! The registry's records in the store.
-//!
-//! ```text
-//! /registry/corten-images/registry/repositories/<name>         empty; written with every change of the repository
-//! /registry/corten-images/registry/manifests/<name>@<digest>   a manifest's holders, or its tombstone
-//! /registry/corten-images/registry/tags/<name>:<tag>           a tag's manifest, or its tombstone
-//! ```
+//! The registry's records in the store. An unreadable one counts as missing, so a server that has the content writes it
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corten_store::{Compare, Entry, Op, Snapshot, Txn};
-use serde::de::DeserializeOwned;
+use corten_store::{Compare, Entry, Format, Op, Record, Snapshot, Txn};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::Members;
 use crate::names::{Digest, Name, Reference, Tag};
 
+/// With a name, an empty key that is written with every change of that repository.
 pub(super) const REPOSITORIES: &str = "/registry/corten-images/registry/repositories/";
-const MANIFESTS: &str = "/registry/corten-images/registry/manifests/";
-const TAGS: &str = "/registry/corten-images/registry/tags/";
+/// By `<name>@<digest>`: a manifest's holders, or its tombstone.
+static MANIFESTS: Record<ManifestRecord> =
+    Record::new("the registry's manifests", "/registry/corten-images/registry/manifests/", 1);
+/// By `<name>:<tag>`: a tag's manifest, or its tombstone.
+static TAGS: Record<TagRecord> = Record::new("the registry's tags", "/registry/corten-images/registry/tags/", 1);
 
 /// The names of servers.
 pub(super) type Names = BTreeSet<String>;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum ManifestRecord {
     /// `holders` have all its blobs. `pushed` is the revision of the store just before its last push.
@@ -33,7 +31,7 @@ pub(super) enum ManifestRecord {
     Deleted { awaited: Names },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(super) struct TagRecord {
     /// A hybrid logical time in microseconds, which rises with every change. Tag files have it as their modification
     /// time.
@@ -70,11 +68,11 @@ impl Records {
     pub(super) fn read(snapshot: &Snapshot, name: &Name, members: Members) -> Self {
         let mut records =
             Self { revision: snapshot.revision(), head: head(snapshot, name), members, ..Self::default() };
-        for (digest, entry) in below(snapshot, &format!("{MANIFESTS}{name}@")) {
-            records.manifests.extend(Digest::parse(digest).ok().zip(parse(entry)));
+        for (digest, entry) in snapshot.below(stored_manifest(name, "").key()) {
+            records.manifests.extend(Digest::parse(digest).ok().zip(MANIFESTS.decode(entry).ok()));
         }
-        for (tag, entry) in below(snapshot, &format!("{TAGS}{name}:")) {
-            records.tags.extend(Tag::parse(tag).zip(parse(entry)));
+        for (tag, entry) in snapshot.below(TAGS.named(&format!("{name}:")).key()) {
+            records.tags.extend(Tag::parse(tag).zip(TAGS.decode(entry).ok()));
             records.tagged = records.tagged.max(entry.mod_revision);
         }
         records
@@ -92,15 +90,9 @@ impl Records {
 
     /// Returns the transaction that makes these changes, unless the repository has changed meanwhile.
     pub(super) fn transaction(&self, name: &Name, changes: &[Change]) -> Txn {
-        let write = |key: String, value: Option<serde_json::Value>| match value {
-            Some(value) => Op::Put { key: key.into(), value: value.to_string().into(), stamp: None, lease: 0 },
-            None => Op::Delete { key: key.into() },
-        };
         let op = |change: &Change| match change {
-            Change::Manifest(digest, record) => {
-                write(manifest_key(name, digest.as_str()), record.as_ref().map(|record| json!(record)))
-            }
-            Change::Tag(tag, record) => write(tag_key(name, tag), record.as_ref().map(|record| json!(record))),
+            Change::Manifest(digest, record) => stored_manifest(name, digest.as_str()).put_or_delete(record.as_ref()),
+            Change::Tag(tag, record) => stored_tag(name, tag).put_or_delete(record.as_ref()),
         };
         let mut then: Vec<Op> = changes.iter().map(op).collect();
         let removes_all = then.iter().all(|op| matches!(op, Op::Delete { .. }))
@@ -129,7 +121,7 @@ pub(super) fn head(snapshot: &Snapshot, name: &Name) -> u64 {
 
 /// Returns the repositories that have records.
 pub(crate) fn repositories(snapshot: &Snapshot) -> impl Iterator<Item = Name> {
-    below(snapshot, REPOSITORIES).filter_map(|(name, _)| Name::parse(name).ok())
+    snapshot.below(REPOSITORIES).filter_map(|(name, _)| Name::parse(name).ok())
 }
 
 /// Returns the recorded manifests of a repository.
@@ -156,7 +148,7 @@ pub struct Pushed {
 
 impl Pushed {
     fn parse(repository: &str, digest: &str, entry: &Entry, members: &Members) -> Option<Self> {
-        let record: ManifestRecord = parse(entry)?;
+        let record = MANIFESTS.decode(entry).ok()?;
         let claims = record.holders()?;
         let holders = members.clone().into_iter().filter(|(server, _)| claims.contains(server)).collect();
         Some(Self { repository: repository.to_owned(), digest: digest.to_owned(), holders })
@@ -169,14 +161,14 @@ pub fn find(snapshot: &Snapshot, members: &Members, repository: &str, version: &
     let name = Name::parse(repository).ok()?;
     let digest = match Reference::parse(version).ok()?? {
         Reference::Digest(digest) => digest.to_string(),
-        Reference::Tag(tag) => parse::<TagRecord>(snapshot.get(tag_key(&name, &tag).as_bytes())?)?.digest?,
+        Reference::Tag(tag) => stored_tag(&name, &tag).read(snapshot).ok()??.digest?,
     };
-    Pushed::parse(repository, &digest, snapshot.get(manifest_key(&name, &digest).as_bytes())?, members)
+    Pushed::parse(repository, &digest, snapshot.get(stored_manifest(&name, &digest).key().as_bytes())?, members)
 }
 
 /// Returns the manifests, in any repository, whose digests `is_wanted` accepts.
 pub fn find_digests(snapshot: &Snapshot, members: &Members, is_wanted: impl Fn(&str) -> bool) -> Vec<Pushed> {
-    let found = below(snapshot, MANIFESTS).filter_map(|(key, entry)| {
+    let found = snapshot.below(MANIFESTS.key()).filter_map(|(key, entry)| {
         let (repository, digest) = key.split_once('@').filter(|(_, digest)| is_wanted(digest))?;
         Pushed::parse(repository, digest, entry, members)
     });
@@ -187,26 +179,20 @@ pub fn find_digests(snapshot: &Snapshot, members: &Members, is_wanted: impl Fn(&
 #[must_use]
 pub fn only_on(snapshot: &Snapshot, members: &Members, server: &str) -> BTreeSet<String> {
     let is_only_on = |holders: &Names| holders.iter().filter(|holder| members.contains_key(*holder)).eq([server]);
-    let manifests = below(snapshot, MANIFESTS).filter(|(_, entry)| {
-        parse::<ManifestRecord>(entry).is_some_and(|record| record.holders().is_some_and(is_only_on))
-    });
+    let manifests = snapshot
+        .below(MANIFESTS.key())
+        .filter(|(_, entry)| MANIFESTS.decode(entry).is_ok_and(|record| record.holders().is_some_and(is_only_on)));
     manifests.filter_map(|(key, _)| Some(key.split_once('@')?.0.to_owned())).collect()
 }
 
-fn manifest_key(name: &Name, digest: &str) -> String {
-    format!("{MANIFESTS}{name}@{digest}")
+pub(crate) fn formats() -> [Format; 2] {
+    [MANIFESTS.format(), TAGS.format()]
 }
 
-fn tag_key(name: &Name, tag: &Tag) -> String {
-    format!("{TAGS}{name}:{}", tag.as_str())
+fn stored_manifest(name: &Name, digest: &str) -> Record<ManifestRecord> {
+    MANIFESTS.named(&format!("{name}@{digest}"))
 }
 
-fn below<'a>(snapshot: &'a Snapshot, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Entry)> {
-    let entries = snapshot.prefix(prefix.as_bytes());
-    entries.filter_map(|(key, entry)| Some((str::from_utf8(&key[prefix.len()..]).ok()?, entry)))
-}
-
-/// A damaged record counts as missing, so a server that has the content writes it again.
-fn parse<T: DeserializeOwned>(entry: &Entry) -> Option<T> {
-    serde_json::from_slice(&entry.value).ok()
+fn stored_tag(name: &Name, tag: &Tag) -> Record<TagRecord> {
+    TAGS.named(&format!("{name}:{}", tag.as_str()))
 }

@@ -12,7 +12,7 @@ use crate::User;
 use crate::cluster::{MAX_CHANGES, recorded_manifests, recorded_repositories};
 use crate::error::{Code, Result};
 use crate::names::{Digest, Name, Reference};
-use crate::orphans::{CONTENT, Hidden, Orphan, REPOSITORIES, had_other_owner, key, read};
+use crate::orphans::{Hidden, Orphan, REPOSITORIES, had_other_owner, read, record};
 use crate::repository::Repository;
 
 impl Handlers {
@@ -56,13 +56,13 @@ impl Handlers {
         }
         names.retain(|name| name.namespace() == namespace);
         for name in names {
-            let put = |key, value| Op::Put { key, value, stamp: None, lease: 0 };
             let (content, _) = self.content(store, &name).await?;
-            let mut ops = vec![put(Bytes::from(format!("{REPOSITORIES}{name}")), Bytes::new())];
+            let key = format!("{REPOSITORIES}{name}").into();
+            let mut ops = vec![Op::Put { key, value: Bytes::new(), stamp: None, lease: 0 }];
             for (digest, is_manifest) in content {
                 if read(&store.snapshot(), name.as_str(), digest.as_str()).is_none() {
-                    let value = serde_json::to_vec(&Orphan { namespace_uid: uid.to_owned(), is_manifest })?;
-                    ops.push(put(key(name.as_str(), digest.as_str()), value.into()));
+                    let orphan = Orphan { namespace_uid: uid.to_owned(), is_manifest };
+                    ops.push(record(name.as_str(), digest.as_str()).put(&orphan));
                 }
             }
             write(store, ops).await?;
@@ -77,8 +77,7 @@ impl Handlers {
         let Some(store) = &self.store else { return Ok(()) };
         let delete = |digest: &Digest| {
             let orphan = read(&store.snapshot(), name.as_str(), digest.as_str())?;
-            (!orphan.is_manifest || manifest == Some(digest))
-                .then(|| Op::Delete { key: key(name.as_str(), digest.as_str()) })
+            (!orphan.is_manifest || manifest == Some(digest)).then(|| record(name.as_str(), digest.as_str()).delete())
         };
         let ops = blobs.iter().chain(manifest).collect::<BTreeSet<_>>().into_iter().filter_map(delete).collect();
         write(store, ops).await
@@ -89,13 +88,13 @@ impl Handlers {
         let Some(store) = &self.store else { return Ok(()) };
         for name in suffixes(store, REPOSITORIES) {
             let name = Name::parse(&name)?;
-            let mut digests = suffixes(store, &format!("{CONTENT}{name}@"));
+            let mut digests = suffixes(store, record(name.as_str(), "").key());
             if digests.is_empty() || !is_selected(&name) {
                 continue;
             }
             let (content, true) = self.content(store, &name).await? else { continue };
             digests.retain(|digest| Digest::parse(digest).is_ok_and(|digest| !content.contains_key(&digest)));
-            let ops = digests.iter().map(|digest| Op::Delete { key: key(name.as_str(), digest) }).collect();
+            let ops = digests.iter().map(|digest| record(name.as_str(), digest).delete()).collect();
             write(store, ops).await?;
         }
         Ok(())

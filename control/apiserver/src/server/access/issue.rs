@@ -55,8 +55,7 @@ impl Operation {
         // The record comes first: of two callers that add one name, only one may bind roles to it.
         self.issue(name, record, request, None).await?;
         if let Err(status) = self.replace_bindings(&bound.managed, &planned).await {
-            let stored = STORED_USERS.named(name);
-            let undo = earlier.map_or_else(|| stored.delete(), |earlier| stored.put(&earlier));
+            let undo = STORED_USERS.named(name).put_or_delete(earlier.as_ref());
             self.storage().transact(Txn { compare: Vec::new(), then: vec![undo] }).await?;
             return Err(status);
         }
