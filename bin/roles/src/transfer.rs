@@ -45,7 +45,12 @@ fn start(layout: &Layout) -> io::Result<tokio::net::UnixStream> {
     let mut command = tokio::process::Command::from(corten_transfer::PROGRAM.command(corten_base::THIS_BINARY));
     command.arg(serde_json::to_string(layout)?);
     let mut child = command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).spawn()?;
-    tokio::spawn(async move { child.wait().await });
+    let span = tracing::debug_span!("transfer", pid = child.id());
+    tracing::debug!(parent: &span, "started a session of a backup, a restore or a move");
+    tokio::spawn(async move {
+        let status = child.wait().await;
+        tracing::debug!(parent: span, ?status, "the session has ended");
+    });
     ours.set_nonblocking(true)?;
     tokio::net::UnixStream::from_std(ours)
 }

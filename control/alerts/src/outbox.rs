@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use crate::send::REPEAT_INTERVAL;
 use crate::target::Kind;
@@ -72,7 +73,11 @@ impl Outbox {
             if is_due {
                 lane.next = None;
                 lane.next_repetition = instant + REPEAT_INTERVAL;
-                let delivery = self.courier.send(index, alerts.clone(), now);
+                let span = tracing::debug_span!("delivery", alerts = ?Vec::from_iter(alerts.iter().map(|it| &it.id)));
+                let log = |status: &TargetStatus| {
+                    tracing::debug!(to = status.name, error = status.error, "the delivery has ended");
+                };
+                let delivery = self.courier.send(index, alerts.clone(), now).inspect(log).instrument(span);
                 self.running.push(delivery.map(move |status| (index, alerts, status)).boxed());
             }
         }

@@ -90,7 +90,10 @@ impl Controller {
                         plans.borrow_and_update().as_ref().map(|it| it.table_for(&reader.node, reader.is_server));
                     let table = if reader.needs_version_1 { table.map(version_1::convert) } else { table };
                     if let Some(update) = table.as_ref().and_then(|table| table.changes_since(sent.as_ref())) {
-                        return Some((update.to_line().into(), (plans, table, reader)));
+                        let line = update.to_line();
+                        let span = tracing::debug_span!("routes", node = reader.node);
+                        tracing::debug!(parent: span, bytes = line.len(), "sending the changes of the routing table");
+                        return Some((line.into(), (plans, table, reader)));
                     }
                     plans.changed().await.ok()?;
                 }
@@ -145,6 +148,7 @@ impl Controller {
         }
     }
 
+    #[tracing::instrument(name = "routes", level = "debug", skip_all)]
     fn plan(&self, sources: &Sources, is_used: bool) -> Plan {
         let mut inputs = sources.inputs.lock();
         if !is_used {
@@ -154,6 +158,7 @@ impl Controller {
         inputs.provider_errors.clone_from(&self.provider_errors.borrow());
         let mut plan = plan::plan(&inputs, &self.config, self.clock.now());
         inputs.cluster.used_services = std::mem::take(&mut plan.used_services);
+        tracing::debug!(objects = plan.reports.len(), sites = plan.table.sites.len(), "planned the routing table");
         plan
     }
 }

@@ -72,6 +72,7 @@ impl Schedule {
     }
 
     /// Runs a backup if one is due. Returns the time until the next look.
+    #[tracing::instrument(name = "backup", skip_all, fields(%repository))]
     async fn step(&self, repository: &Location, interval: Duration) -> anyhow::Result<Duration> {
         let server = &self.cx.started().node().name;
         let object = self.api.get_opt(NAME).await?;
@@ -79,12 +80,13 @@ impl Schedule {
         if let Location::Local(dir) = repository {
             let required = required_path(dir, &record, server);
             if !corten_base::blocking(move || required.exists()).await? {
-                tracing::debug!(%repository, "this server does not have the repository of backups");
+                tracing::debug!("this server does not have the repository of backups");
                 return Ok(START_DELAY.min(interval));
             }
         }
         let wait = time_until_due(&record, server, interval, self.cx.clock.now());
         if !wait.is_zero() {
+            tracing::debug!(?wait, "no backup is due");
             return Ok(wait.min(RETRY_AFTER));
         }
         let started = self.cx.clock.now();
@@ -93,6 +95,7 @@ impl Schedule {
             record.schedule = Some(ScheduledRun { time, server, interval_seconds: interval.as_secs() });
         };
         self.write(object, claim).await?;
+        tracing::debug!("starting a scheduled backup");
         let mut child = self.run_child().boxed();
         // No other server starts one while this one takes longer than the interval.
         let result = loop {
@@ -102,10 +105,10 @@ impl Schedule {
             }
         };
         match result {
-            Ok(()) => tracing::info!(%repository, "created a scheduled backup"),
+            Ok(()) => tracing::info!("created a scheduled backup"),
             Err(error) => {
                 let error = format!("{error:#}");
-                tracing::warn!(%repository, error, "a scheduled backup failed");
+                tracing::warn!(error, "a scheduled backup failed");
                 // The process records its result, unless it is killed.
                 let failed = |record: &mut Record| {
                     let own = record.last_backup.take().filter(|attempt| attempt.time >= started);

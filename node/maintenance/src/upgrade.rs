@@ -77,6 +77,7 @@ impl Follower {
     }
 
     /// Takes the next step. An error is worth a retry; any other failure is reported, and stops the upgrade.
+    #[tracing::instrument(skip_all, fields(attempt = task.attempt, goal = ?task.goal))]
     pub(crate) async fn upgrade(&self, task: &Task) -> anyhow::Result<()> {
         let installation = Installation::current();
         let observed = async {
@@ -92,7 +93,9 @@ impl Follower {
             }
             Err(error) => return self.report(task, Err(error)).await,
         };
-        let outcome = match plan(task, local) {
+        let step = plan(task, local);
+        tracing::debug!(?step, "taking the next step");
+        let outcome = match step {
             Step::Wait => return Ok(()),
             Step::Report(state) => Ok(state),
             Step::Discard(state) => installation.discard().map(|()| state),
@@ -181,7 +184,7 @@ impl Follower {
         if let Err(error) = prepare() {
             return Ok(Err(error));
         }
-        tracing::info!(goal = ?task.goal, "restarting for the upgrade; containers keep running");
+        tracing::info!("restarting for the upgrade; containers keep running");
         self.live.restart();
         std::future::pending().await
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use corten_api::status::Status;
 use corten_apiserver::Identity;
+use corten_health::Health;
 use corten_store::Store;
 use corten_why::Report;
 use futures::stream::FuturesUnordered;
@@ -67,10 +68,8 @@ async fn lead(alerts: &Alerts, settings: &Settings, schedule: &Mutex<Schedule>) 
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let user = || Identity { name: USER.to_owned(), ..Identity::admin() };
         let due = std::iter::from_fn(|| schedule.lock().start(Instant::now()));
-        diagnoses
-            .extend(due.map(|scope| health.diagnose(user(), scope.subject()).map(|result| (scope, result)).boxed()));
+        diagnoses.extend(due.map(|scope| diagnose(health, scope).boxed()));
         let now = cx.clock.now();
         let is_watching = last_diagnosis.is_some_and(|time| time.elapsed() < MAX_DIAGNOSIS_AGE);
         outbox.start(&mut ledger, &alerts.silences(&cx.store.snapshot()), is_watching, now);
@@ -100,6 +99,13 @@ async fn lead(alerts: &Alerts, settings: &Settings, schedule: &Mutex<Schedule>) 
             }
         }
     }
+}
+
+#[tracing::instrument(name = "diagnosis", level = "debug", skip(health))]
+async fn diagnose(health: &Health, scope: Scope) -> (Scope, Result<Report, Status>) {
+    let result = health.diagnose(Identity { name: USER.to_owned(), ..Identity::admin() }, scope.subject()).await;
+    tracing::debug!(items = ?result.as_ref().map(|report| report.items.len()), "the diagnosis has ended");
+    (scope, result)
 }
 
 /// A deleted namespace has no problems, and any other error leaves them unknown.

@@ -90,6 +90,7 @@ fn is_free(maintenance: &Maintenance, record: &Record) -> bool {
     record.active_reboots().is_none() && !is_restarting_for_options(&maintenance.cx.store.snapshot())
 }
 
+#[tracing::instrument(name = "report", level = "debug", skip(maintenance, message))]
 async fn record(maintenance: &Maintenance, node: &str, message: NodeMessage) -> Result<(), Status> {
     let update = maintenance.update(|record, machines| {
         if !machines.iter().any(|machine| machine.name == node) {
@@ -109,6 +110,7 @@ async fn record(maintenance: &Maintenance, node: &str, message: NodeMessage) -> 
                 if report.state == NodeState::Restarting && !has_turn {
                     return Err(conflict("it is not this node's turn"));
                 }
+                tracing::debug!(attempt, state = ?report.state, "recording the progress of the upgrade");
                 upgrade.record(node, report, now);
             }
             NodeMessage::Reboot(result) => {

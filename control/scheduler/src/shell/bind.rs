@@ -27,6 +27,7 @@ type Failure = String;
 
 impl Writer {
     /// Binds the pod to its node. Returns whether it succeeded.
+    #[tracing::instrument(level = "debug", skip_all, fields(pod = %placement.pod.key, node = %placement.node))]
     pub(super) async fn bind(&self, placement: &Placement) -> bool {
         let pod = &placement.pod;
         let result = match self.bind_volumes(placement).await {
@@ -37,6 +38,7 @@ impl Writer {
         let recorder = self.recorders.get(&placement.scheduler);
         match result {
             Ok(()) => {
+                tracing::debug!("bound the pod");
                 if let Some((object, recorder)) = object.zip(recorder) {
                     let message = format!("Successfully assigned {} to {}", pod.key, placement.node);
                     recorder.normal(&self.clock, object, "Scheduled", message);
@@ -44,7 +46,7 @@ impl Writer {
                 true
             }
             Err(error) => {
-                tracing::debug!(pod = %pod.key, node = %placement.node, error, "cannot bind pod");
+                tracing::debug!(error, "cannot bind pod");
                 // No event is recorded for a deleted pod.
                 if let Some((object, recorder)) = object.zip(recorder) {
                     recorder.warning(&self.clock, object, "FailedScheduling", format!("binding failed: {error}"));

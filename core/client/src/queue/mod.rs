@@ -241,10 +241,11 @@ async fn run_worker(name: &'static str, queue: Queue, cancel: CancellationToken,
             () = cancel.cancelled() => return,
             key = queue.take() => key,
         };
+        let span = tracing::debug_span!("reconcile", controller = name, %key);
         let (mut working, mut busy) = (reconcile(key.clone()), Duration::ZERO);
         let counted = std::future::poll_fn(|context| {
             let start = Instant::now();
-            let result = working.poll_unpin(context);
+            let result = span.in_scope(|| working.poll_unpin(context));
             busy += start.elapsed();
             result
         });
@@ -265,6 +266,7 @@ async fn run_worker(name: &'static str, queue: Queue, cancel: CancellationToken,
         }
         match result {
             Ok(next) => {
+                tracing::debug!(parent: &span, ?busy, "reconciled");
                 queue.reset_backoff(&key);
                 if let Next::RequeueAfter(delay) = next {
                     queue.add_after(key, delay);
@@ -272,7 +274,7 @@ async fn run_worker(name: &'static str, queue: Queue, cancel: CancellationToken,
             }
             Err(error) => {
                 let delay = queue.next_backoff(&key);
-                tracing::debug!(controller = name, %key, error, ?delay, "reconcile failed; retrying");
+                tracing::debug!(parent: &span, error, ?delay, "reconcile failed; retrying");
                 queue.add_after(key, delay);
             }
         }

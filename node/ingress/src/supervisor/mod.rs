@@ -185,6 +185,7 @@ impl<'a> State<'a> {
         }
     }
 
+    #[tracing::instrument(name = "routes", level = "debug", skip_all, fields(sites = table.sites.len()))]
     async fn reconcile(&mut self, table: Table) -> Report {
         let mut error = None;
         self.sockets.retain(|port, _| table.settings.ports.contains_key(port));
@@ -206,6 +207,7 @@ impl<'a> State<'a> {
                 self.sockets.clear();
             }
         }
+        tracing::debug!(error, "applied the routing table");
         Report { ports: self.sockets.keys().copied().collect(), error }
     }
 
