@@ -9,6 +9,8 @@ mod objects;
 mod peers;
 mod record;
 mod responses;
+#[cfg(test)]
+mod tests;
 pub mod turns;
 
 pub use context::{ClusterFiles, ServerContext};
