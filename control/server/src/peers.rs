@@ -82,6 +82,7 @@ impl Peers {
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     async fn exchange(&self, address: SocketAddr, mut request: Request<Incoming>) -> io::Result<Response<Incoming>> {
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, self.dialer.connect(address)).await??;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));

@@ -96,6 +96,7 @@ impl Lines {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     async fn connect(&mut self) -> Result<Pin<Box<dyn AsyncBufRead + Send>>, FeedError> {
         if std::mem::replace(&mut self.must_wait, true) {
             tokio::time::sleep(self.backoff.next_delay()).await;

@@ -90,6 +90,7 @@ impl Request {
 
     /// Sends the request, and returns when the response's headers have arrived. A status of 400 or more is an
     /// [`ApiError`].
+    #[expect(clippy::disallowed_methods, reason = "this is a local socket")]
     pub async fn send(self) -> Result<Response> {
         let stream = connect_socket(&self.socket).await.map_err(|error| connect_error(&self.socket, &error))?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

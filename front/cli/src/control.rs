@@ -26,6 +26,7 @@ pub fn query<T>(run_dir: &Path, requests: impl AsyncFnOnce(&Connection) -> anyho
 
 /// Creates a client of the control socket in `run_dir`. Each request opens its own connection.
 #[must_use]
+#[expect(clippy::disallowed_methods, reason = "this is a local socket")]
 pub fn connect(run_dir: &Path) -> Connection {
     let path = socket(run_dir);
     let service = tower::service_fn(move |request: http::Request<Body>| {

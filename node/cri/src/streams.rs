@@ -32,6 +32,7 @@ pub(crate) async fn open(url: &str, stdin: bool, tty: bool) -> Result<Session, P
     corten_agent::remote_session(connection, stdin, tty).map_err(|error| failed(error.to_string()))
 }
 
+#[expect(clippy::disallowed_methods, reason = "this is the runtime's streaming server")]
 async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, String> {
     let uri: Uri = url.parse().map_err(|error| format!("invalid URL: {error}"))?;
     if uri.scheme_str() != Some("http") {

@@ -80,6 +80,7 @@ impl Target {
     }
 
     /// Opens a new connection.
+    #[expect(clippy::disallowed_methods, reason = "the benchmark is a client")]
     pub(super) async fn connect(&self) -> Result<Connection> {
         let stream = self.handshake(self.address.port()).await?;
         let sender = match self.protocol {

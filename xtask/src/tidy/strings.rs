@@ -2,7 +2,7 @@
 
 use crate::metadata::SourceFile;
 
-/// A text, what to use instead, and the files that may contain it.
+/// A text, what to use instead, and the files and directories that may contain it.
 const BANNED: &[(&str, &str, &[&str])] = &[
     ("mountinfo\"", "corten_base::mountinfo", &["core/base/src/mountinfo.rs"]),
     (
@@ -12,6 +12,34 @@ const BANNED: &[(&str, &str, &[&str])] = &[
     ),
     // The shim does not link corten-base.
     ("\"/proc/self/exe\"", "corten_base::THIS_BINARY", &["core/base/src/program.rs", "node/shim/src/pid_namespace.rs"]),
+    // The others write Kubernetes objects, or keys whose values are not JSON.
+    (
+        "Op::Put {",
+        "corten_store::Record",
+        &[
+            "control/apiserver",
+            "control/etcd",
+            "control/registry/src/cluster/records.rs",
+            "control/registry/src/handlers/orphans.rs",
+            "control/server/src/turns.rs",
+            "control/store",
+        ],
+    ),
+    // The others retry a request, or the work for one of many objects.
+    (
+        ".next_delay()",
+        "a corten_jobs::Job",
+        &[
+            "control/apiserver",
+            "control/controllers",
+            "control/ingress",
+            "core",
+            "node/agent",
+            "node/image-service/src/holder.rs",
+            "node/join",
+            "node/network",
+        ],
+    ),
 ];
 /// The directories of the product's crates.
 const PRODUCT: [&str; 5] = ["bin", "control", "core", "front", "node"];
@@ -27,7 +55,7 @@ pub(super) fn violations(file: &SourceFile) -> Vec<String> {
     let mut violations = Vec::new();
     for (number, line) in lines {
         for (text, replacement, allowed) in BANNED {
-            if line.contains(text) && !allowed.iter().any(|allowed| name.ends_with(allowed)) {
+            if line.contains(text) && !allowed.iter().any(|allowed| name.starts_with(allowed)) {
                 violations.push(format!("{}:{number} may not contain {text}: use {replacement}", name.display()));
             }
         }

@@ -135,6 +135,7 @@ enum Output {
     Closed,
 }
 
+#[expect(clippy::disallowed_methods, reason = "a log is not a feed")]
 async fn copy(cluster: &Cluster, pod: String, params: LogParams, has_prefix: bool) -> anyhow::Result<Output> {
     let failed = |error: anyhow::Error| error.context(format!("cannot read the log of {pod}"));
     let stream = cluster.api.client.request_stream(cluster.request(Kind::Pod).logs(&pod, &params)?).await;

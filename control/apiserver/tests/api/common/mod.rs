@@ -195,6 +195,7 @@ impl TlsServer {
     }
 
     /// Sends a request on a new connection. A body that is not JSON is returned as a string.
+    #[expect(clippy::disallowed_methods, reason = "the test is a client")]
     pub(crate) async fn request(
         &self,
         credentials: Option<&Credentials>,

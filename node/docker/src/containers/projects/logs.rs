@@ -17,6 +17,7 @@ use crate::http::{Request, Response};
 /// A longer line is split. The entries of a log file are shorter.
 const MAX_LINE_BYTES: usize = 1 << 20;
 
+#[expect(clippy::disallowed_methods, reason = "a log is not a feed")]
 pub(super) async fn handle(client: &Client, record: &Record, request: Request) -> Result<Response> {
     let filter = Filter::new(record, &request)?;
     let (response, body) = response::stream(filter.selection.content_type(request.version));
