@@ -12,7 +12,7 @@ pub(crate) const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 pub(crate) const IMPERSONATOR_KEY: &str = "corten.dev/impersonator";
 
 /// An authenticated user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 pub struct Identity {
     /// User name, such as `kubernetes-admin`.
     pub name: String,

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use corten_api::bootstrap_token::{self as bootstrap, BootstrapToken};
 use corten_base::Timestamp;
 use http::HeaderMap;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -15,12 +16,13 @@ use crate::identity::Identity;
 use crate::storage;
 
 /// A credential that authenticated a request.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "type", rename_all = "camelCase")]
 pub(crate) enum Credential {
     /// Root's access to the control socket. Its sessions end with the copies of `admin.conf`.
     ControlSocket {
         #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schemars(with = "Option<String>")]
         generation: Option<corten_revocation::Generation>,
     },
     /// A client certificate.
@@ -32,7 +34,10 @@ pub(crate) enum Credential {
     /// A legacy service account token or a bootstrap token, which is valid while a Secret contains it.
     SecretToken { namespace: String, name: String, sha256: String },
     /// An ID token of the OpenID provider.
-    IdToken { claims: corten_oidc::Claims },
+    IdToken {
+        #[schemars(with = "Value")]
+        claims: corten_oidc::Claims,
+    },
 }
 
 impl Authenticator {

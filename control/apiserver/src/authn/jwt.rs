@@ -9,6 +9,7 @@ use corten_pki::PkiError;
 use rcgen::PublicKeyData;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, UnparsedPublicKey};
+use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -77,7 +78,7 @@ fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
 }
 
 /// Name and UID of an object that a token is bound to.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct BoundObject {
     pub(crate) name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -85,7 +86,7 @@ pub(crate) struct BoundObject {
 }
 
 /// Claims of a bound token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Claims {
     pub(crate) aud: Vec<String>,
     pub(crate) exp: i64,
@@ -100,7 +101,7 @@ pub(crate) struct Claims {
 }
 
 /// The `kubernetes.io` private claims: the service account and the bound objects.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Subject {
     pub(crate) namespace: String,
     pub(crate) serviceaccount: BoundObject,

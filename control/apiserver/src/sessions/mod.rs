@@ -14,8 +14,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_base::{KeyedMutex, Timestamp};
-use corten_store::{Compare, Op, Outcome, Revision, Txn};
+use corten_store::{Op, Outcome, Revision, Txn};
 use http::HeaderMap;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::authn::jwt::ISSUER;
@@ -24,7 +25,8 @@ use crate::authz::{Authorizer, impersonate};
 use crate::identity::{IMPERSONATOR_KEY, Identity};
 use crate::storage::Storage;
 use crate::{audit, storage};
-use record::{Lifetime, Record};
+pub(crate) use record::SESSIONS;
+use record::{Lifetime, Session};
 
 /// The path at which a POST creates a code.
 pub(crate) const CODE_PATH: &str = corten_admin_api::routes::DASHBOARD.path();
@@ -34,7 +36,7 @@ const CODE_SECONDS: i64 = 5 * 60;
 const SESSION_SECONDS: i64 = 12 * 60 * 60;
 
 /// The source of a session's identity. As a request extension, it allows the request to create a code.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Grant {
     credential: Credential,
     /// The user of the impersonation headers.
@@ -97,7 +99,7 @@ impl Sessions {
         let lifetime = |value: &Bytes| serde_json::from_slice::<Lifetime>(value).unwrap_or_default();
         let records = {
             let snapshot = storage.snapshot();
-            let all = snapshot.prefix(record::PREFIX.as_bytes());
+            let all = snapshot.prefix(SESSIONS.key().as_bytes());
             all.map(|(key, entry)| (key.clone(), lifetime(&entry.value))).collect()
         };
         let cleanup = record::plan_cleanup(records, &owner.name, self.now());
@@ -122,10 +124,8 @@ impl Sessions {
         let (record, revision) = self.find(code).filter(|_| code.starts_with(CODE_PREFIX)).ok_or_else(invalid)?;
         let (session, put) =
             self.issue(&record.grant, TOKEN_PREFIX, SESSION_SECONDS, refresh_token).map_err(|_| invalid())?;
-        let key = record::key(code);
-        let txn =
-            Txn { compare: vec![Compare::ModRevision(key.clone(), revision)], then: vec![Op::Delete { key }, put] };
-        match storage.transact(txn).await? {
+        let code = record::of(code);
+        match storage.transact(Txn { compare: vec![code.is_at(revision)], then: vec![code.delete(), put] }).await? {
             Outcome::Committed { .. } => {
                 audit::annotate("corten.dev/signed-in-user", &session.user);
                 Ok(session)
@@ -136,9 +136,9 @@ impl Sessions {
 
     /// Ends a session, if it exists.
     pub(crate) async fn end(&self, token: &str) -> Result<(), Status> {
-        let (storage, key) = (&self.authenticator.storage, record::key(token));
-        if storage.snapshot().get(&key).is_some() {
-            storage.transact(Txn { compare: Vec::new(), then: vec![Op::Delete { key }] }).await?;
+        let (storage, session) = (&self.authenticator.storage, record::of(token));
+        if session.exists(&storage.snapshot()) {
+            storage.transact(Txn { compare: Vec::new(), then: vec![session.delete()] }).await?;
         }
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Sessions {
         Ok(Bearer { user: resolved.user, audiences: vec![ISSUER.to_owned()] })
     }
 
-    fn find(&self, secret: &str) -> Option<(Record, Revision)> {
+    fn find(&self, secret: &str) -> Option<(Session, Revision)> {
         find(&self.authenticator.storage, secret).filter(|(record, _)| record.retired_cas >= self.retired_cas)
     }
 
@@ -197,9 +197,14 @@ impl Sessions {
         let refresh = refresh_token.and_then(|token| refresh::seal(token, &secret, random.bytes16()));
         let expires = if refresh.is_some() { i64::MAX } else { expires }.min(self.now() + seconds);
         let lifetime = Lifetime { owner, expires };
-        let put =
-            Record { version: record::VERSION, lifetime, grant: grant.clone(), retired_cas: self.retired_cas, refresh }
-                .put(&secret)?;
+        let put = Session {
+            version: record::VERSION,
+            lifetime,
+            grant: grant.clone(),
+            retired_cas: self.retired_cas,
+            refresh,
+        }
+        .put(&secret)?;
         let expires = Timestamp::from_second(expires).map_err(Status::internal)?;
         Ok((Issued { secret, expires, user: user.name }, put))
     }
@@ -209,13 +214,12 @@ impl Sessions {
     }
 }
 
-/// Returns the unexpired record of a secret, and its revision.
-fn find(storage: &Storage, secret: &str) -> Option<(Record, Revision)> {
-    let snapshot = storage.snapshot();
-    let entry = snapshot.get(&record::key(secret))?;
-    let record: Record = serde_json::from_slice(&entry.value).ok()?;
-    (record.version == record::VERSION && storage.clock().now().as_second() < record.lifetime.expires)
-        .then_some((record, entry.mod_revision))
+/// Returns the unexpired record of a secret, and its revision. An unreadable one signs nobody in.
+fn find(storage: &Storage, secret: &str) -> Option<(Session, Revision)> {
+    let (snapshot, record) = (storage.snapshot(), record::of(secret));
+    let session = record.read(&snapshot).ok()??;
+    (session.version == record::VERSION && storage.clock().now().as_second() < session.lifetime.expires)
+        .then(|| (session, record.revision(&snapshot)))
 }
 
 /// A grant that is still valid.

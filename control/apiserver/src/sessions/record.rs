@@ -1,19 +1,20 @@
 //! The stored form of sign-in codes and sessions, and the limits on their number.
 //!
-//! The key of a record holds the SHA-256 of its secret. No kind is stored under [`PREFIX`], because the storage of a
+//! The key of a record holds the SHA-256 of its secret. No kind is stored under its prefix, because the storage of a
 //! custom kind begins with a group, which has a dot. So the API can neither read nor write a record.
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use corten_store::Op;
+use corten_store::{Op, Record};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::Grant;
 
-pub(super) const PREFIX: &str = "/registry/dashboard/";
+pub(crate) static SESSIONS: Record<Session> = Record::new("the dashboard's sessions", "/registry/dashboard/", VERSION);
 pub(super) const VERSION: u32 = 1;
-pub(super) const MAX_RECORD_BYTES: usize = 32 << 10;
+const MAX_RECORD_BYTES: usize = 32 << 10;
 /// Maximum number of codes and sessions of one user. A new code replaces the one that expires first.
 const MAX_PER_USER: usize = 32;
 /// Maximum number of codes and sessions in the cluster.
@@ -22,8 +23,8 @@ pub(super) const MAX_TOTAL: usize = 1024;
 const MAX_DELETIONS: usize = 64;
 
 /// A sign-in code or a session.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Record {
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Session {
     pub(super) version: u32,
     #[serde(flatten)]
     pub(super) lifetime: Lifetime,
@@ -36,21 +37,20 @@ pub(super) struct Record {
     pub(super) refresh: Option<String>,
 }
 
-impl Record {
+impl Session {
     /// Returns the operation that stores it.
     pub(super) fn put(&self, secret: &str) -> Result<Op, Status> {
-        let value = serde_json::to_vec(self).map_err(Status::internal)?;
-        if value.len() > MAX_RECORD_BYTES {
+        if serde_json::to_vec(self).map_err(Status::internal)?.len() > MAX_RECORD_BYTES {
             return Err(Status::bad_request(format!(
                 "the user's name, groups and extras exceed {MAX_RECORD_BYTES} bytes"
             )));
         }
-        Ok(Op::Put { key: key(secret), value: value.into(), stamp: None, lease: 0 })
+        Ok(of(secret).put(self))
     }
 }
 
 /// The fields that every version of a record has.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Lifetime {
     /// The name of the user whose credential created the record.
     pub(super) owner: String,
@@ -58,8 +58,9 @@ pub(super) struct Lifetime {
     pub(super) expires: i64,
 }
 
-pub(super) fn key(secret: &str) -> Bytes {
-    format!("{PREFIX}{}", hex::encode(Sha256::digest(secret))).into()
+/// Returns the record of a secret.
+pub(super) fn of(secret: &str) -> Record<Session> {
+    SESSIONS.named(&hex::encode(Sha256::digest(secret)))
 }
 
 /// The records to delete when a code is created.

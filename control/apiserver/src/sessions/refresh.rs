@@ -5,16 +5,16 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corten_api::status::Status;
-use corten_store::{Compare, Txn};
+use corten_store::Txn;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hmac;
 
-use super::record::{self, Record};
+use super::record::{self, Session};
 use super::{Grant, Sessions, find};
 use crate::authn::{Authenticator, Credential};
 use crate::storage;
 
-pub(super) fn is_due(record: &Record, now: i64) -> bool {
+pub(super) fn is_due(record: &Session, now: i64) -> bool {
     record.refresh.is_some()
         && matches!(&record.grant.credential, Credential::IdToken { claims } if claims.expires() <= now)
 }
@@ -54,7 +54,7 @@ async fn refresh(Authenticator { storage, oidc, .. }: &Authenticator, token: &st
         Err(refusal) if refusal.code == 401 => record.refresh = None,
         Err(outage) => return Err(outage),
     }
-    let unchanged = Compare::ModRevision(record::key(token), revision);
+    let unchanged = record::of(token).is_at(revision);
     storage.transact(Txn { compare: vec![unchanged], then: vec![record.put(token)?] }).await?;
     Ok(read().await?.0.grant)
 }

@@ -47,10 +47,10 @@ struct Operation {
     outcome: Outcome,
 }
 
-/// Describes the records of users and revocations.
+/// Describes the records of users, their sessions and revocations.
 #[must_use]
 pub fn formats() -> Vec<Format> {
-    vec![STORED_USERS.format(), REVOKED.format()]
+    vec![STORED_USERS.format(), REVOKED.format(), crate::sessions::SESSIONS.format()]
 }
 
 impl Server {
