@@ -140,7 +140,7 @@ impl Plugins {
 }
 
 fn plugin_names() -> Vec<&'static str> {
-    PLUGINS.iter().map(|(plugin, _)| plugin.name()).collect()
+    PLUGINS.iter().map(|(name, ..)| *name).collect()
 }
 
 #[derive(Default, Deserialize)]

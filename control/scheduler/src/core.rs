@@ -17,6 +17,7 @@ use crate::queue::{Entry, Queue};
 use crate::schedule::{FitError, ScheduleResult, cycle, schedule};
 
 /// The cache, the queue, and in-flight bindings and preemptions.
+#[derive(Default)]
 pub(crate) struct Core {
     pub(crate) cache: Cache,
     pub(crate) queue: Queue,
@@ -89,18 +90,7 @@ pub(crate) enum Nomination {
 
 impl Core {
     pub(crate) fn new(profiles: Vec<Profile>, decisions: Decisions) -> Self {
-        let (cache, queue) = (Cache::default(), Queue::default());
-        let profiles = profiles.into_iter().map(Arc::new).collect();
-        Self {
-            cache,
-            queue,
-            interner: SpecInterner::default(),
-            profiles,
-            decisions,
-            start: 0,
-            binding: StdHashMap::new(),
-            preempting: StdHashMap::new(),
-        }
+        Self { profiles: profiles.into_iter().map(Arc::new).collect(), decisions, ..Self::default() }
     }
 
     /// Sets the node index at which the next search starts.
@@ -129,7 +119,7 @@ impl Core {
             let dropped = self.cache.nominated.remove(key);
             self.dropped_nomination(dropped, "", now);
             if let Some(removed) = self.cache.remove_pod(key) {
-                self.queue.on_event(&ClusterEvent::PodRemoved(&removed), &self.cache, now);
+                self.notify(&ClusterEvent::PodRemoved(&removed), now);
                 self.end_preemptions(now);
             }
             return;
@@ -169,14 +159,14 @@ impl Core {
         let old = self.cache.set_pod(Arc::clone(pod));
         self.dropped_nomination(dropped, &pod.node, now);
         let Some(old) = old.filter(|old| old.uid == pod.uid) else {
-            self.queue.on_event(&ClusterEvent::PodAdded(pod), &self.cache, now);
+            self.notify(&ClusterEvent::PodAdded(pod), now);
             return;
         };
         if old.labels != pod.labels {
-            self.queue.on_event(&ClusterEvent::PodAdded(pod), &self.cache, now);
+            self.notify(&ClusterEvent::PodAdded(pod), now);
         }
         if old.labels != pod.labels || !old.requests.fit_in(&pod.requests) {
-            self.queue.on_event(&ClusterEvent::PodRemoved(&old), &self.cache, now);
+            self.notify(&ClusterEvent::PodRemoved(&old), now);
         }
         if pod.deleting && !old.deleting {
             self.end_preemptions(now);
@@ -199,40 +189,30 @@ impl Core {
     fn dropped_nomination(&mut self, dropped: Option<DroppedNomination>, assigned_node: &str, now: Timestamp) {
         let Some((pod, node)) = dropped.filter(|(_, node)| **node != *assigned_node) else { return };
         let removed = PodInfo { node: node.to_string(), ..PodInfo::clone(&pod) };
-        self.queue.on_event(&ClusterEvent::PodRemoved(&removed), &self.cache, now);
+        self.notify(&ClusterEvent::PodRemoved(&removed), now);
     }
 
     /// Updates a node; `None` if it was deleted.
     pub(crate) fn set_node(&mut self, name: &str, node: Option<NodeAttributes>, now: Timestamp) {
         let Some(new) = node else {
             if let Some(old) = self.cache.remove_node(name) {
-                self.queue.on_event(&ClusterEvent::NodeDeleted(&old), &self.cache, now);
+                self.notify(&ClusterEvent::NodeDeleted(&old), now);
             }
             return;
         };
         let old = self.cache.set_node(new);
-        let Some(slot) = self.cache.slot(name) else { return };
+        let Some(slot) = self.cache.nodes.slot(name) else { return };
         let new = Arc::clone(&self.cache.node(slot).attrs);
         match old {
-            None => self.queue.on_event(&ClusterEvent::NodeAdded(&new), &self.cache, now),
+            None => self.notify(&ClusterEvent::NodeAdded(&new), now),
             Some(old) if old.filters_same_as(&new) => {}
-            Some(old) => self.queue.on_event(&ClusterEvent::NodeUpdated { old: &old, new: &new }, &self.cache, now),
+            Some(old) => self.notify(&ClusterEvent::NodeUpdated { old: &old, new: &new }, now),
         }
     }
 
-    /// A claim has changed.
-    pub(crate) fn claim_changed(&mut self, key: &Key, now: Timestamp) {
-        self.queue.on_event(&ClusterEvent::Claim(key), &self.cache, now);
-    }
-
-    /// Something about volumes, classes or limits of drivers has changed.
-    pub(crate) fn storage_changed(&mut self, now: Timestamp) {
-        self.queue.on_event(&ClusterEvent::Storage, &self.cache, now);
-    }
-
-    /// Labels of a namespace have changed.
-    pub(crate) fn namespaces_changed(&mut self, now: Timestamp) {
-        self.queue.on_event(&ClusterEvent::Namespaces, &self.cache, now);
+    /// Requeues the unschedulable pods that an event may help. The cache must already reflect the event.
+    pub(crate) fn notify(&mut self, event: &ClusterEvent<'_>, now: Timestamp) {
+        self.queue.on_event(event, &self.cache, now);
     }
 
     /// Runs a scheduling cycle for the next pod. `seed` breaks ties.
@@ -240,7 +220,7 @@ impl Core {
         self.queue.tick(now);
         let mut entry = self.queue.pop()?;
         entry.first_attempt_at.get_or_insert(now);
-        self.cache.refresh_order();
+        self.cache.nodes.refresh_order();
         let pod = Arc::clone(&entry.pod);
         let profile = Arc::clone(self.profile(pod.spec.as_deref()?)?);
         let decided = cycle(&self.cache, &profile, &pod).map(|cycle| schedule(&cycle, self.start, seed))?;
@@ -279,7 +259,7 @@ impl Core {
         let dropped = self.cache.nominated.remove(&pod.key);
         let assumed = Arc::new(PodInfo { node: node.to_string(), spec: None, ..PodInfo::clone(&pod) });
         self.cache.assume(Arc::clone(&assumed));
-        self.queue.on_event(&ClusterEvent::PodAdded(&assumed), &self.cache, now);
+        self.notify(&ClusterEvent::PodAdded(&assumed), now);
         self.dropped_nomination(dropped, &node, now);
         let (attempts, first_attempt_at) = (entry.attempts, entry.first_attempt_at.unwrap_or(now));
         self.binding.insert(pod.key.clone(), entry);
@@ -400,7 +380,7 @@ impl Core {
         }
         self.cache.forget(&placement.pod);
         let freed = PodInfo { node: placement.node.to_string(), ..PodInfo::clone(&placement.pod) };
-        self.queue.on_event(&ClusterEvent::PodRemoved(&freed), &self.cache, now);
+        self.notify(&ClusterEvent::PodRemoved(&freed), now);
         if let Some(entry) = entry
             && let Some(pod) = pod.filter(|pod| pod.uid == entry.pod.uid && self.is_responsible_for(pod))
         {

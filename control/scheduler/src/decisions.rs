@@ -204,7 +204,7 @@ impl NodeResults {
         let mut order: Vec<usize> = (0..self.scored.len()).collect();
         order.sort_by_key(|index| (Some(&self.scored[*index]) != chosen, Reverse(self.totals[*index])));
         let scored = order.into_iter().map(|index| {
-            let given = self.by_plugin.iter().map(|(plugin, scores)| (PLUGINS[*plugin].0.name(), scores[index]));
+            let given = self.by_plugin.iter().map(|(plugin, scores)| (PLUGINS[*plugin].0, scores[index]));
             NodeResult {
                 node: Arc::clone(&self.scored[index]),
                 rejected_by: None,
@@ -215,7 +215,7 @@ impl NodeResults {
         });
         let rejected = self.rejected.iter().map(|(node, plugin, why)| NodeResult {
             node: Arc::clone(node),
-            rejected_by: Some(PLUGINS[*plugin].0.name()),
+            rejected_by: Some(PLUGINS[*plugin].0),
             reasons: why.reasons().chain(why.detail()).map(ToOwned::to_owned).collect(),
             scores: Vec::new(),
             score: None,

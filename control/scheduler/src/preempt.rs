@@ -3,12 +3,11 @@
 //! Spec: <https://kubernetes.io/docs/concepts/scheduling-eviction/pod-priority-preemption/>
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::framework::{Cycle, Rejection};
 use crate::model::PodInfo;
-use crate::schedule::{FitError, filter_with_nominated, simulate_pod};
+use crate::schedule::{FitError, count_reasons, filter_with_nominated, simulate_pod};
 
 /// Number of candidates to find: this percentage of the potential nodes, but at least the absolute minimum.
 const MIN_CANDIDATE_PERCENT: usize = 10;
@@ -78,7 +77,7 @@ fn check_eligible(cycle: &Cycle<'_>, fit_error: &FitError) -> Result<(), Preempt
     if cycle.spec.never_preempts {
         return Err(PreemptionError::NotEligible("not eligible due to preemptionPolicy=Never."));
     }
-    let nominated = cycle.cache.nominated.node_of(&cycle.pod.key).and_then(|node| cycle.cache.slot_of(node));
+    let nominated = cycle.cache.nominated.node_of(&cycle.pod.key).and_then(|node| cycle.cache.nodes.slot_of(node));
     let Some(slot) = nominated else { return Ok(()) };
     // If the nominated node has become unresolvable, the pod may preempt on another node.
     if fit_error.rejections.iter().any(|rejection| rejection.slot == slot && rejection.why.unresolvable) {
@@ -92,14 +91,8 @@ fn check_eligible(cycle: &Cycle<'_>, fit_error: &FitError) -> Result<(), Preempt
 }
 
 fn explain(nodes: usize, unresolvable: usize, rejections: &[Rejection]) -> String {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    if unresolvable > 0 {
-        counts.insert("Preemption is not helpful for scheduling", unresolvable);
-    }
-    let reasons = rejections.iter().flat_map(Rejection::reasons);
-    reasons.for_each(|reason| *counts.entry(reason).or_default() += 1);
-    let mut texts: Vec<String> = counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
-    texts.sort_unstable();
+    let unhelpful = (unresolvable > 0).then(|| format!("{unresolvable} Preemption is not helpful for scheduling"));
+    let texts = count_reasons(rejections.iter(), unhelpful);
     format!("0/{nodes} nodes are available: {}.", texts.join(", "))
 }
 

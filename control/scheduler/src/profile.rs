@@ -66,10 +66,9 @@ impl AddedAffinity {
     /// Converts the API type.
     #[must_use]
     pub fn from_api(affinity: &core::NodeAffinity) -> Self {
-        let preferred = affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
         Self {
             required: affinity.required_during_scheduling_ignored_during_execution.as_ref().map(NodeSelector::from_api),
-            preferred: preferred.map(|term| (i64::from(term.weight), NodeTerm::from_api(&term.preference))).collect(),
+            preferred: NodeTerm::preferred(affinity).collect(),
         }
     }
 }

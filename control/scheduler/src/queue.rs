@@ -17,7 +17,7 @@ use corten_client::{Key, shrink_if_sparse};
 use crate::cache::Cache;
 use crate::framework::ClusterEvent;
 use crate::model::{HashMap, PodInfo};
-use crate::plugins::PLUGINS;
+use crate::plugins::{PLUGINS, selected};
 
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
@@ -84,7 +84,7 @@ impl Queue {
             rejecting_plugins: 0,
             state: if gated { QueueState::Gated } else { QueueState::Active(now) },
         };
-        match self.take(&pod.key) {
+        match self.remove(&pod.key) {
             Some(old) if old.pod.uid == pod.uid => {
                 let state = match old.state {
                     QueueState::Gated if gated => QueueState::Gated,
@@ -98,11 +98,6 @@ impl Queue {
             }
             _ => self.put(fresh),
         }
-    }
-
-    /// Removes a pod.
-    pub(crate) fn remove(&mut self, key: &Key) {
-        self.take(key);
     }
 
     /// Whether the pod is in the queue.
@@ -121,8 +116,7 @@ impl Queue {
     pub(crate) fn pop(&mut self) -> Option<Entry> {
         let number = self.active.first().map(|(_, _, number)| *number);
         let number = number.or_else(|| self.backoff.first().map(|(_, number)| *number))?;
-        let key = self.entries.get(&number)?.pod.key.clone();
-        let mut entry = self.take(&key)?;
+        let mut entry = self.remove_number(number)?;
         entry.attempts += 1;
         Some(entry)
     }
@@ -145,7 +139,7 @@ impl Queue {
     /// Retries an unschedulable or backing-off pod after an error backoff, without waiting for an event. Used when
     /// preemption failed and may fail again. Pods in other states are unchanged.
     pub(crate) fn postpone(&mut self, key: &Key, now: Timestamp) {
-        if let Some(entry) = self.take(key) {
+        if let Some(entry) = self.remove(key) {
             match entry.state {
                 QueueState::Unschedulable(_) | QueueState::Backoff(_) => self.add_after_error(entry, now),
                 QueueState::Active(_) | QueueState::ErrorBackoff(_) | QueueState::Gated => self.put(entry),
@@ -155,7 +149,7 @@ impl Queue {
 
     /// Requeues a pod if it is unschedulable.
     pub(crate) fn retry(&mut self, key: &Key, now: Timestamp) {
-        if let Some(entry) = self.take(key) {
+        if let Some(entry) = self.remove(key) {
             let state = match entry.state {
                 QueueState::Unschedulable(_) => requeue_state(&entry, now),
                 state => state,
@@ -171,7 +165,7 @@ impl Queue {
         }
         let new_node = matches!(event, ClusterEvent::NodeAdded(_));
         let mut relevant = 0_u32;
-        for (number, (plugin, _)) in PLUGINS.iter().enumerate() {
+        for (number, (_, plugin, _)) in PLUGINS.iter().enumerate() {
             if self.rejections[number] > 0 && (new_node || plugin.is_relevant(event)) {
                 relevant |= 1 << number;
             }
@@ -185,15 +179,8 @@ impl Queue {
             if entry.rejecting_plugins == u32::MAX {
                 return new_node;
             }
-            let mut remaining = entry.rejecting_plugins & relevant;
-            while remaining != 0 {
-                let plugin = remaining.trailing_zeros() as usize;
-                remaining &= remaining - 1;
-                if PLUGINS[plugin].0.is_relevant(event) && PLUGINS[plugin].0.should_requeue(&entry.pod, event, cache) {
-                    return true;
-                }
-            }
-            false
+            selected(entry.rejecting_plugins & relevant)
+                .any(|(_, plugin)| plugin.is_relevant(event) && plugin.should_requeue(&entry.pod, event, cache))
         };
         let numbers: Vec<u64> = self.unschedulable.iter().map(|(_, number)| *number).filter(should_requeue).collect();
         self.requeue(&numbers, now);
@@ -201,9 +188,7 @@ impl Queue {
 
     fn requeue(&mut self, numbers: &[u64], now: Timestamp) {
         for number in numbers {
-            if let Some(key) = self.entries.get(number).map(|entry| entry.pod.key.clone())
-                && let Some(entry) = self.take(&key)
-            {
+            if let Some(entry) = self.remove_number(*number) {
                 let state = requeue_state(&entry, now);
                 self.put(Entry { state, ..entry });
             }
@@ -232,15 +217,19 @@ impl Queue {
     }
 
     fn activate(&mut self, number: u64, now: Timestamp) {
-        let Some(key) = self.entries.get(&number).map(|entry| entry.pod.key.clone()) else { return };
-        if let Some(entry) = self.take(&key) {
+        if let Some(entry) = self.remove_number(number) {
             self.put(Entry { state: QueueState::Active(now), ..entry });
         }
     }
 
-    fn take(&mut self, key: &Key) -> Option<Entry> {
-        let number = self.ids.remove(key)?;
+    /// Removes a pod.
+    pub(crate) fn remove(&mut self, key: &Key) -> Option<Entry> {
+        self.remove_number(*self.ids.get(key)?)
+    }
+
+    fn remove_number(&mut self, number: u64) -> Option<Entry> {
         let entry = self.entries.remove(&number)?;
+        self.ids.remove(&entry.pod.key);
         shrink_if_sparse(&mut self.ids);
         shrink_if_sparse(&mut self.entries);
         match entry.state {
@@ -257,7 +246,7 @@ impl Queue {
     }
 
     fn put(&mut self, entry: Entry) {
-        self.take(&entry.pod.key);
+        self.remove(&entry.pod.key);
         self.last_id += 1;
         let number = self.last_id;
         match entry.state {

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::cache::Cache;
+use crate::cache::{Cache, PodChange};
 use crate::framework::{Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
-use crate::plugins::{CycleState, PLUGINS, weights};
+use crate::plugins::{CycleState, PLUGINS, selected, weights};
 
 /// Minimum number of feasible nodes to find. In smaller clusters, all nodes are evaluated.
 const MIN_FEASIBLE_NODES: usize = 100;
@@ -82,23 +82,27 @@ impl fmt::Display for FitError {
         if let Some((_, why)) = &self.pre_filter_rejection {
             write!(f, " {}.", why.reasons().collect::<Vec<_>>().join(", "))?;
         } else {
-            let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-            for reason in self.rejections.iter().flat_map(|rejection| rejection.why.reasons()) {
-                *counts.entry(reason).or_default() += 1;
-            }
-            let texts = counts.into_iter().map(|(reason, count)| format!("{count} {reason}"));
-            let excluded = self.excluded.map(|(count, plugin)| {
-                format!("{count} node(s) didn't satisfy plugin(s) [{}]", PLUGINS[plugin].0.name())
-            });
-            let mut texts: Vec<String> = texts.chain(excluded).collect();
-            // Upstream sorts the formatted strings, including the counts.
-            texts.sort_unstable();
+            let excluded = self
+                .excluded
+                .map(|(count, plugin)| format!("{count} node(s) didn't satisfy plugin(s) [{}]", PLUGINS[plugin].0));
+            let texts = count_reasons(self.rejections.iter().map(|rejection| &rejection.why), excluded);
             if !texts.is_empty() {
                 write!(f, " {}.", texts.join(", "))?;
             }
         }
         if self.preemption.is_empty() { Ok(()) } else { write!(f, " {}", self.preemption) }
     }
+}
+
+/// Returns each reason with its number of nodes, and `extra`, which has that form already.
+pub(crate) fn count_reasons<'a>(rejections: impl Iterator<Item = &'a Rejection>, extra: Option<String>) -> Vec<String> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    rejections.flat_map(Rejection::reasons).for_each(|reason| *counts.entry(reason).or_default() += 1);
+    let texts = counts.into_iter().map(|(reason, count)| format!("{count} {reason}"));
+    let mut texts: Vec<String> = texts.chain(extra).collect();
+    // Upstream sorts the formatted strings, including the counts.
+    texts.sort_unstable();
+    texts
 }
 
 /// How many nodes must be found feasible before the search ends.
@@ -121,13 +125,7 @@ pub(crate) fn filter(
     filters: FilterMask,
     node: &NodeInfo,
 ) -> Result<(), (usize, Rejection)> {
-    let mut remaining = filters;
-    while remaining != 0 {
-        let plugin = remaining.trailing_zeros() as usize;
-        remaining &= remaining - 1;
-        PLUGINS[plugin].0.filter(cycle, state, node).map_err(|why| (plugin, why))?;
-    }
-    Ok(())
+    selected(filters).try_for_each(|(index, plugin)| plugin.filter(cycle, state, node).map_err(|why| (index, why)))
 }
 
 /// Runs the filter plugins on one node, both with and without its nominated pods of equal or higher priority.
@@ -163,10 +161,8 @@ pub(crate) fn simulate_pod(
     } else {
         node.remove(pod);
     }
-    for (index, (plugin, _)) in PLUGINS.iter().enumerate() {
-        if filters & (1 << index) != 0 {
-            plugin.add_or_remove_pod(cycle, state, pod, node, added);
-        }
+    for (_, plugin) in selected(filters) {
+        plugin.add_or_remove_pod(cycle, state, PodChange { pod, node, added });
     }
 }
 
@@ -209,8 +205,8 @@ pub(crate) fn run_pre_filter(
     filters: &mut FilterMask,
 ) -> Result<NodeSubset, (usize, Rejection)> {
     let mut only = None;
-    for (number, (plugin, _)) in PLUGINS.iter().enumerate() {
-        if !cycle.profile.is_enabled(plugin.name()) {
+    for (number, (name, plugin, _)) in PLUGINS.iter().enumerate() {
+        if !cycle.profile.is_enabled(name) {
             continue;
         }
         match plugin.pre_filter(cycle, state) {
@@ -233,18 +229,18 @@ fn find_feasible_nodes(
 ) -> (Vec<u32>, usize) {
     let (cache, filters) = (cycle.cache, fit_error.filters);
     // Try the nominated node first.
-    let nominated = cache.nominated.node_of(&cycle.pod.key).and_then(|node| cache.slot_of(node));
+    let nominated = cache.nominated.node_of(&cycle.pod.key).and_then(|node| cache.nodes.slot_of(node));
     if let Some(slot) = nominated.filter(|slot| cache.node(*slot).exists)
         && only.as_ref().is_none_or(|(names, _)| names.contains(&cache.node(slot).attrs.hash))
         && filter_with_nominated(cycle, &fit_error.state, filters, cache.node(slot)).is_ok()
     {
         return (vec![slot], 0);
     }
-    let order = cache.order();
+    let order = cache.nodes.order();
     let named: Vec<u32>;
     let candidates = match only {
         Some((names, plugin)) => {
-            let slots = names.iter().filter_map(|name| cache.slot_of(*name));
+            let slots = names.iter().filter_map(|name| cache.nodes.slot_of(*name));
             named = slots.filter(|slot| cache.node(*slot).exists).collect();
             fit_error.excluded = Some((order.len() - named.len(), plugin)).filter(|(count, _)| *count > 0);
             named.as_slice()
@@ -273,7 +269,7 @@ fn score(cycle: &Cycle<'_>, state: &mut CycleState, nodes: Vec<u32>) -> Scores {
     if scores.nodes.len() == 1 {
         return scores;
     }
-    for (number, ((plugin, _), weight)) in PLUGINS.iter().zip(weights(cycle.profile)).enumerate() {
+    for (number, ((_, plugin, _), weight)) in PLUGINS.iter().zip(weights(cycle.profile)).enumerate() {
         if weight == 0 || !plugin.pre_score(cycle, state, &scores.nodes) {
             continue;
         }

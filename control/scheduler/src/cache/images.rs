@@ -3,7 +3,7 @@
 use crate::model::{HashMap, NodeAttributes};
 
 #[derive(Default)]
-pub(super) struct Images(HashMap<u64, (i64, usize)>);
+pub(crate) struct Images(HashMap<u64, (i64, usize)>);
 
 impl Images {
     pub(super) fn replace(&mut self, old: Option<&NodeAttributes>, new: Option<&NodeAttributes>) {
@@ -25,7 +25,7 @@ impl Images {
     }
 
     /// Size, and number of nodes that have it.
-    pub(super) fn get(&self, name: u64) -> Option<(i64, usize)> {
+    pub(crate) fn get(&self, name: u64) -> Option<(i64, usize)> {
         self.0.get(&name).copied()
     }
 }

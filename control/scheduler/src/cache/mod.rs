@@ -28,7 +28,7 @@ pub(crate) use budgets::{Budget, Budgets};
 pub(crate) use node_counts::NodeCounts;
 pub(crate) use nominated::{DroppedNomination, Nominated};
 pub(crate) use storage::{CapacityInfo, ClaimInfo, ClassInfo, Storage, VolumeInfo};
-pub(crate) use tallies::{Tally, TallyQuery};
+pub(crate) use tallies::{PodChange, Tally, TallyQuery};
 pub(crate) use terms::TermIndex;
 pub(crate) use topology::{NO_DOMAIN, Topologies, Topology};
 pub(crate) use workloads::Workloads;
@@ -40,7 +40,7 @@ use tallies::Tallies;
 /// The scheduler cache.
 #[derive(Default)]
 pub(crate) struct Cache {
-    nodes: Nodes,
+    pub(crate) nodes: Nodes,
     /// Assigned and assumed pods.
     pods: StdHashMap<Key, AssignedPod>,
     /// Labels of namespaces.
@@ -49,9 +49,10 @@ pub(crate) struct Cache {
     pub(crate) workloads: Workloads,
     pub(crate) budgets: Budgets,
     pub(crate) nominated: Nominated,
-    images: Images,
-    node_counts: NodeCounts,
-    terms: TermIndex,
+    pub(crate) images: Images,
+    pub(crate) node_counts: NodeCounts,
+    /// The affinity terms of assigned pods.
+    pub(crate) terms: TermIndex,
     topologies: RefCell<Topologies>,
     tallies: RefCell<Tallies>,
 }
@@ -70,27 +71,8 @@ impl Cache {
         self.nodes.order().len()
     }
 
-    /// Returns the slots of all nodes, interleaved by zone.
-    pub(crate) fn order(&self) -> &[u32] {
-        self.nodes.order()
-    }
-
-    /// Rebuilds the node order if nodes were added or removed. Call before each scheduling cycle.
-    pub(crate) fn refresh_order(&mut self) {
-        self.nodes.refresh_order();
-    }
-
     pub(crate) fn node(&self, slot: u32) -> &NodeInfo {
         self.nodes.at(slot)
-    }
-
-    pub(crate) fn slot(&self, name: &str) -> Option<u32> {
-        self.nodes.slot(name)
-    }
-
-    /// The slot of a node by the hash of its name.
-    pub(crate) fn slot_of(&self, name: u64) -> Option<u32> {
-        self.nodes.slot_of(name)
     }
 
     /// Adds or updates a node and returns its previous attributes.
@@ -194,7 +176,7 @@ impl Cache {
 
     fn count(&mut self, pod: &PodInfo, slot: u32, added: bool) {
         self.terms.count(pod, slot, added);
-        self.tallies.get_mut().count(pod, (slot, &self.nodes.at(slot).attrs), added, &self.namespaces);
+        self.tallies.get_mut().count(PodChange { pod, node: self.nodes.at(slot), added }, &self.namespaces);
         self.storage.use_claims(pod, added);
     }
 
@@ -219,21 +201,6 @@ impl Cache {
             self.tallies.get_mut().namespaces_changed();
         }
         changed
-    }
-
-    /// Returns the affinity terms of assigned pods.
-    pub(crate) fn terms(&self) -> &TermIndex {
-        &self.terms
-    }
-
-    /// Returns the numbers of cordoned and tainted nodes.
-    pub(crate) fn node_counts(&self) -> &NodeCounts {
-        &self.node_counts
-    }
-
-    /// Returns an image's size and the number of nodes that have it.
-    pub(crate) fn image(&self, name: u64) -> Option<(i64, usize)> {
-        self.images.get(name)
     }
 
     /// Returns the topology domains of a label key.

@@ -27,15 +27,17 @@ impl Nodes {
         &self.all
     }
 
-    pub(super) fn slot(&self, name: &str) -> Option<u32> {
+    pub(crate) fn slot(&self, name: &str) -> Option<u32> {
         self.slot_of(hashed(name))
     }
 
-    pub(super) fn slot_of(&self, name: u64) -> Option<u32> {
+    /// Returns the slot of a node by the hash of its name.
+    pub(crate) fn slot_of(&self, name: u64) -> Option<u32> {
         self.slots.get(&name).copied()
     }
 
-    pub(super) fn order(&self) -> &[u32] {
+    /// Returns the slots of all nodes, interleaved by zone.
+    pub(crate) fn order(&self) -> &[u32] {
         &self.order
     }
 
@@ -69,7 +71,8 @@ impl Nodes {
     }
 
     /// Orders nodes by name, round-robin across zones, so that consecutive nodes are in different zones.
-    pub(super) fn refresh_order(&mut self) {
+    /// Call it before each scheduling cycle.
+    pub(crate) fn refresh_order(&mut self) {
         if !std::mem::take(&mut self.stale) {
             return;
         }

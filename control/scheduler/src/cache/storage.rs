@@ -1,6 +1,7 @@
 //! Claims, volumes, storage classes, and per-node CSI volume limits and capacity.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap};
+use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -101,6 +102,16 @@ pub(crate) struct Storage {
     users: StdHashMap<Key, Vec<String>>,
     /// Volumes assumed for claims, whose binding has not been observed yet.
     assumed: StdHashMap<String, Key>,
+}
+
+/// Sets an entry, or removes it if there is no value. Returns whether the map changed.
+fn update<K: Eq + Hash, V: PartialEq>(map: &mut StdHashMap<K, V, impl BuildHasher>, key: K, value: Option<V>) -> bool {
+    let changed = map.get(&key) != value.as_ref();
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+    changed
 }
 
 fn size(texts: Option<&BTreeMap<String, ApiQuantity>>) -> i64 {
@@ -258,12 +269,7 @@ impl Storage {
     }
 
     pub(crate) fn set_claim(&mut self, key: Key, claim: Option<ClaimInfo>) -> bool {
-        let changed = self.claims.get(&key).map(AsRef::as_ref) != claim.as_ref();
-        match claim {
-            Some(claim) => drop(self.claims.insert(key, Arc::new(claim))),
-            None => drop(self.claims.remove(&key)),
-        }
-        changed
+        update(&mut self.claims, key, claim.map(Arc::new))
     }
 
     pub(crate) fn set_volume(&mut self, name: &str, volume: Option<VolumeInfo>) -> bool {
@@ -276,23 +282,11 @@ impl Storage {
     }
 
     pub(crate) fn set_class(&mut self, name: &str, class: Option<ClassInfo>) -> bool {
-        let changed = self.classes.get(name) != class.as_ref();
-        match class {
-            Some(class) => drop(self.classes.insert(name.to_owned(), class)),
-            None => drop(self.classes.remove(name)),
-        }
-        changed
+        update(&mut self.classes, name.to_owned(), class)
     }
 
     pub(crate) fn set_limits(&mut self, node: &str, limits: Vec<(String, i64)>) -> bool {
-        let node = hashed(node);
-        let changed = self.limits(node) != limits.as_slice();
-        if limits.is_empty() {
-            self.limits.remove(&node);
-        } else {
-            self.limits.insert(node, limits);
-        }
-        changed
+        update(&mut self.limits, hashed(node), Some(limits).filter(|limits| !limits.is_empty()))
     }
 
     /// Records whether a driver publishes storage capacity. Returns whether that changed.

@@ -10,6 +10,14 @@ use crate::model::{HashMap, Labels, NodeAttributes, NodeInfo, PodGroup, PodInfo,
 /// Maximum number of maintained tallies; the least recently used is evicted.
 const MAX_TALLIES: usize = 512;
 
+/// The addition of a pod to a node, or its removal.
+#[derive(Clone, Copy)]
+pub(crate) struct PodChange<'a> {
+    pub(crate) pod: &'a PodInfo,
+    pub(crate) node: &'a NodeInfo,
+    pub(crate) added: bool,
+}
+
 /// Defines a tally: which pods to count, by which topology key, and on which nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct TallyQuery {
@@ -40,16 +48,10 @@ impl TallyQuery {
     }
 
     /// Updates the tally for an added or removed pod. Returns whether the pod counts.
-    pub(crate) fn count(
-        &self,
-        tally: &mut Tally,
-        pod: &PodInfo,
-        (slot, node): (u32, &NodeAttributes),
-        added: bool,
-        namespaces: &HashMap<u64, Labels>,
-    ) -> bool {
-        let domain = tally.topology.domain(slot);
-        let counts = domain != NO_DOMAIN && self.counts(pod, namespaces) && self.counts_on(node);
+    pub(crate) fn count(&self, tally: &mut Tally, change: PodChange<'_>, namespaces: &HashMap<u64, Labels>) -> bool {
+        let PodChange { pod, node, added } = change;
+        let domain = tally.topology.domain(node.slot);
+        let counts = domain != NO_DOMAIN && self.counts(pod, namespaces) && self.counts_on(&node.attrs);
         if counts {
             tally.change(domain, Count { pods: 1, nodes: 0 }, added);
         }
@@ -114,15 +116,9 @@ pub(super) struct Tallies {
 }
 
 impl Tallies {
-    pub(super) fn count(
-        &mut self,
-        pod: &PodInfo,
-        node: (u32, &NodeAttributes),
-        added: bool,
-        namespaces: &HashMap<u64, Labels>,
-    ) {
+    pub(super) fn count(&mut self, change: PodChange<'_>, namespaces: &HashMap<u64, Labels>) {
         for (query, (tally, _)) in &mut self.all {
-            query.count(tally, pod, node, added, namespaces);
+            query.count(tally, change, namespaces);
         }
     }
 

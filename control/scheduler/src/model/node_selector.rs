@@ -96,7 +96,13 @@ impl NodeSelector {
 }
 
 impl NodeTerm {
-    pub(crate) fn from_api(term: &core::NodeSelectorTerm) -> Self {
+    /// Returns the preferred terms of an affinity, with their weights.
+    pub(crate) fn preferred(affinity: &core::NodeAffinity) -> impl Iterator<Item = (i64, Self)> {
+        let terms = affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
+        terms.map(|term| (i64::from(term.weight), Self::from_api(&term.preference)))
+    }
+
+    fn from_api(term: &core::NodeSelectorTerm) -> Self {
         let (mut labels, mut names, mut invalid) = (Vec::new(), Vec::new(), false);
         for requirement in term.match_expressions.iter().flatten() {
             match Condition::from_api(requirement) {

@@ -179,9 +179,6 @@ impl SpecInterner {
 impl SchedulingSpec {
     fn from_api(pod: &Pod, spec: &core::PodSpec, labels: &Labels) -> Self {
         let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-        let preferred = affinity
-            .into_iter()
-            .flat_map(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten());
         let mounted = spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
         let controller = pod.owner_references().iter().find(|owner| owner.controller == Some(true));
         Self {
@@ -189,8 +186,9 @@ impl SchedulingSpec {
             gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
             never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
             required_affinity: RequiredNodeAffinity::from_api(spec),
-            preferred_nodes: preferred
-                .map(|term| (i64::from(term.weight), NodeTerm::from_api(&term.preference)))
+            preferred_nodes: affinity
+                .into_iter()
+                .flat_map(NodeTerm::preferred)
                 .filter(|(weight, _)| *weight != 0)
                 .collect(),
             tolerations: Tolerations(spec.tolerations.clone().unwrap_or_default()),
@@ -284,21 +282,19 @@ fn terms(pod: &Pod, spec: &core::PodSpec, labels: &Labels) -> Option<Terms> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let convert = |term: &core::PodAffinityTerm| Term::from_api(term, namespace, labels);
     let mut terms = Terms::default();
-    if let Some(pod_affinity) = &affinity.pod_affinity {
-        terms.affinity =
-            pod_affinity.required_during_scheduling_ignored_during_execution.iter().flatten().map(convert).collect();
-        let preferred = pod_affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
-        terms
-            .preferred
-            .extend(preferred.map(|weighted| (i64::from(weighted.weight), convert(&weighted.pod_affinity_term))));
+    let mut prefer = |sign: i64, weighted: &[core::WeightedPodAffinityTerm]| {
+        let signed = weighted.iter().map(|term| (sign * i64::from(term.weight), convert(&term.pod_affinity_term)));
+        terms.preferred.extend(signed);
+    };
+    if let Some(near) = &affinity.pod_affinity {
+        let required = near.required_during_scheduling_ignored_during_execution.iter().flatten();
+        terms.affinity = required.map(convert).collect();
+        prefer(1, near.preferred_during_scheduling_ignored_during_execution.as_deref().unwrap_or_default());
     }
-    if let Some(anti_affinity) = &affinity.pod_anti_affinity {
-        terms.anti_affinity =
-            anti_affinity.required_during_scheduling_ignored_during_execution.iter().flatten().map(convert).collect();
-        let preferred = anti_affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
-        terms
-            .preferred
-            .extend(preferred.map(|weighted| (-i64::from(weighted.weight), convert(&weighted.pod_affinity_term))));
+    if let Some(apart) = &affinity.pod_anti_affinity {
+        let required = apart.required_during_scheduling_ignored_during_execution.iter().flatten();
+        terms.anti_affinity = required.map(convert).collect();
+        prefer(-1, apart.preferred_during_scheduling_ignored_during_execution.as_deref().unwrap_or_default());
     }
     terms.preferred.retain(|(weight, _)| *weight != 0);
     (terms != Terms::default()).then_some(terms)

@@ -7,10 +7,6 @@ use crate::model::NodeInfo;
 pub(crate) struct NodeResourcesBalancedAllocation;
 
 impl Plugin for NodeResourcesBalancedAllocation {
-    fn name(&self) -> &'static str {
-        "NodeResourcesBalancedAllocation"
-    }
-
     fn pre_score(&self, cycle: &Cycle<'_>, _state: &mut CycleState, _nodes: &[u32]) -> bool {
         // A pod without requests does not change the balance.
         cycle.pod.requests.cpu > 0 || cycle.pod.requests.memory > 0

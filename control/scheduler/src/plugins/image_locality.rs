@@ -18,14 +18,10 @@ pub(crate) struct ImageLocality;
 pub(crate) struct ImageState(Vec<(u64, i64)>);
 
 impl Plugin for ImageLocality {
-    fn name(&self) -> &'static str {
-        "ImageLocality"
-    }
-
     fn pre_score(&self, cycle: &Cycle<'_>, state: &mut CycleState, _nodes: &[u32]) -> bool {
         let all = cycle.cache.len().max(1) as i64;
         let weight = |name: &u64| {
-            let (size, nodes) = cycle.cache.image(*name)?;
+            let (size, nodes) = cycle.cache.images.get(*name)?;
             Some((*name, (size as f64 * (nodes as f64 / all as f64)) as i64))
         };
         state.images = ImageState(cycle.spec.images.iter().filter_map(weight).collect());

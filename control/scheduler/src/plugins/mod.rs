@@ -22,28 +22,38 @@ use pod_topology_spread::SpreadState;
 use volume_binding::VolumeState;
 pub(crate) use volume_binding::{ClaimPlan, claim_names, plan as plan_claims};
 
-use crate::cache::Cache;
+use crate::cache::{Cache, PodChange};
 use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
 use crate::profile::Profile;
 
-/// All plugins in filter order, with their score weights. The first filter that rejects a node supplies the reason.
-pub(crate) const PLUGINS: &[(&dyn Plugin, i64)] = &[
-    (&node_unschedulable::NodeUnschedulable, 0),
-    (&taint_toleration::TaintToleration, 3),
-    (&node_affinity::NodeAffinity, 2),
-    (&node_ports::NodePorts, 0),
-    (&node_resources_fit::NodeResourcesFit, 1),
-    (&volume_restrictions::VolumeRestrictions, 0),
-    (&node_volume_limits::NodeVolumeLimits, 0),
-    (&volume_binding::VolumeBinding, 0),
-    (&volume_zone::VolumeZone, 0),
-    (&pod_topology_spread::PodTopologySpread, 2),
-    (&pod_affinity::InterPodAffinity, 2),
-    (&resource_claims::DynamicResources, 0),
-    (&balanced_allocation::NodeResourcesBalancedAllocation, 1),
-    (&image_locality::ImageLocality, 1),
+/// All plugins in filter order, each with its name in configuration and reasons, and its score weight. The first filter
+/// that rejects a node supplies the reason.
+pub(crate) const PLUGINS: &[(&str, &dyn Plugin, i64)] = &[
+    ("NodeUnschedulable", &node_unschedulable::NodeUnschedulable, 0),
+    ("TaintToleration", &taint_toleration::TaintToleration, 3),
+    ("NodeAffinity", &node_affinity::NodeAffinity, 2),
+    ("NodePorts", &node_ports::NodePorts, 0),
+    ("NodeResourcesFit", &node_resources_fit::NodeResourcesFit, 1),
+    ("VolumeRestrictions", &volume_restrictions::VolumeRestrictions, 0),
+    ("NodeVolumeLimits", &node_volume_limits::NodeVolumeLimits, 0),
+    ("VolumeBinding", &volume_binding::VolumeBinding, 0),
+    ("VolumeZone", &volume_zone::VolumeZone, 0),
+    ("PodTopologySpread", &pod_topology_spread::PodTopologySpread, 2),
+    ("InterPodAffinity", &pod_affinity::InterPodAffinity, 2),
+    ("DynamicResources", &resource_claims::DynamicResources, 0),
+    ("NodeResourcesBalancedAllocation", &balanced_allocation::NodeResourcesBalancedAllocation, 1),
+    ("ImageLocality", &image_locality::ImageLocality, 1),
 ];
+
+/// Returns the plugins in a bit mask, each with its index in [`PLUGINS`].
+pub(crate) fn selected(mut mask: u32) -> impl Iterator<Item = (usize, &'static dyn Plugin)> {
+    std::iter::from_fn(move || {
+        let index = mask.lowest_one()? as usize;
+        mask &= mask - 1;
+        Some((index, PLUGINS[index].1))
+    })
+}
 
 /// Returns the weight of each plugin's score, in the order of [`PLUGINS`].
 pub(crate) fn weights(profile: &Profile) -> Vec<i64> {
@@ -51,7 +61,7 @@ pub(crate) fn weights(profile: &Profile) -> Vec<i64> {
         let configured = profile.weights.iter().find(|(name, _)| name == plugin).map(|(_, weight)| *weight);
         if profile.is_enabled(plugin) { configured.unwrap_or(default) } else { 0 }
     };
-    PLUGINS.iter().map(|(plugin, weight)| weight_of(plugin.name(), *weight)).collect()
+    PLUGINS.iter().map(|(name, _, weight)| weight_of(name, *weight)).collect()
 }
 
 /// Plugin state computed in PreFilter and PreScore for use in Filter and Score.
@@ -66,9 +76,6 @@ pub(crate) struct CycleState {
 
 /// A plugin: it filters nodes, or scores them, or both. All methods are pure.
 pub(crate) trait Plugin: Sync {
-    /// Returns the name used in configuration and reasons.
-    fn name(&self) -> &'static str;
-
     /// PreFilter: computes per-pod state before any node is filtered.
     fn pre_filter(&self, _cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
         PreFilterResult::Skip
@@ -79,17 +86,9 @@ pub(crate) trait Plugin: Sync {
         Ok(())
     }
 
-    /// Updates the state as if `pod` were added to or removed from the node (upstream's `AddPod` and `RemovePod`). Used
+    /// Updates the state as if a pod were added to or removed from a node (upstream's `AddPod` and `RemovePod`). Used
     /// for preemption and nominated pods.
-    fn add_or_remove_pod(
-        &self,
-        _cycle: &Cycle<'_>,
-        _state: &mut CycleState,
-        _pod: &PodInfo,
-        _node: &NodeInfo,
-        _added: bool,
-    ) {
-    }
+    fn add_or_remove_pod(&self, _cycle: &Cycle<'_>, _state: &mut CycleState, _change: PodChange<'_>) {}
 
     /// PreScore: computes state from the feasible nodes. Returns false to skip this plugin's Score.
     fn pre_score(&self, _cycle: &Cycle<'_>, _state: &mut CycleState, _nodes: &[u32]) -> bool {

@@ -10,10 +10,6 @@ use crate::model::{NodeInfo, PodInfo};
 pub(crate) struct NodeAffinity;
 
 impl Plugin for NodeAffinity {
-    fn name(&self) -> &'static str {
-        "NodeAffinity"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
         let nodes = &cycle.spec.required_affinity;
         if nodes.is_empty() && cycle.profile.added_affinity.required.is_none() {

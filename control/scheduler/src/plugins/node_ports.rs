@@ -19,10 +19,6 @@ fn any_collides(requested: &[HostPort], used: &[HostPort]) -> bool {
 }
 
 impl Plugin for NodePorts {
-    fn name(&self) -> &'static str {
-        "NodePorts"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
         if cycle.pod.ports.is_empty() { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }

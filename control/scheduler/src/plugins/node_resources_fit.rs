@@ -15,10 +15,6 @@ pub(crate) struct NodeResourcesFit;
 pub(crate) struct FitState(Vec<(Resource, i64, i64)>);
 
 impl Plugin for NodeResourcesFit {
-    fn name(&self) -> &'static str {
-        "NodeResourcesFit"
-    }
-
     fn pre_filter(&self, _cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
         PreFilterResult::Filter
     }
@@ -96,7 +92,7 @@ impl Plugin for NodeResourcesFit {
 
 /// Whether the removed pod's node was at its pod limit.
 fn was_full(removed: &PodInfo, cache: &Cache) -> bool {
-    cache.slot(&removed.node).is_some_and(|slot| {
+    cache.nodes.slot(&removed.node).is_some_and(|slot| {
         let node = cache.node(slot);
         (node.pods.len() as i64 + 1) >= node.attrs.max_pods
     })

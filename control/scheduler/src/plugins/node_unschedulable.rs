@@ -19,12 +19,8 @@ fn accepts(pod: &PodInfo, node: &NodeAttributes) -> bool {
 }
 
 impl Plugin for NodeUnschedulable {
-    fn name(&self) -> &'static str {
-        "NodeUnschedulable"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
-        if cycle.cache.node_counts().cordoned == 0 { PreFilterResult::Skip } else { PreFilterResult::Filter }
+        if cycle.cache.node_counts.cordoned == 0 { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }
 
     fn filter(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {

@@ -28,10 +28,6 @@ fn add_volumes(cache: &Cache, pod: &PodInfo, to: &mut BTreeMap<String, BTreeSet<
 }
 
 impl Plugin for NodeVolumeLimits {
-    fn name(&self) -> &'static str {
-        "NodeVolumeLimits"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
         if cycle.pod.claims.is_empty() || !cycle.cache.storage.has_limits() {
             PreFilterResult::Skip

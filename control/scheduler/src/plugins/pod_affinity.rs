@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{CycleState, Plugin};
-use crate::cache::{Cache, NO_DOMAIN, Tally, TallyQuery, Topology};
+use crate::cache::{Cache, NO_DOMAIN, PodChange, Tally, TallyQuery, Topology};
 use crate::framework::{ClusterEvent, Cycle, MAX_NODE_SCORE, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodGroup, PodInfo, Term};
 
@@ -70,11 +70,6 @@ impl AffinityMatches {
     fn new(cycle: &Cycle<'_>, query: TallyQuery) -> Self {
         Self { tally: cycle.cache.tally(&query), query }
     }
-
-    fn add_or_remove_pod(&mut self, cycle: &Cycle<'_>, pod: &PodInfo, node: &NodeInfo, added: bool) {
-        let location = (node.slot, &*node.attrs);
-        self.query.count(&mut self.tally, pod, location, added, cycle.cache.namespaces());
-    }
 }
 
 #[derive(Clone, Default)]
@@ -96,13 +91,9 @@ fn contains(cycle: &Cycle<'_>, term: &Term, pod: &PodInfo) -> bool {
 }
 
 impl Plugin for InterPodAffinity {
-    fn name(&self) -> &'static str {
-        "InterPodAffinity"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, state: &mut CycleState) -> PreFilterResult {
         let plugin_state = &mut state.pod_affinity;
-        for (term, slots) in &cycle.cache.terms().anti_affinity {
+        for (term, slots) in &cycle.cache.terms.anti_affinity {
             if contains(cycle, term, cycle.pod) {
                 let counts = entry(&mut plugin_state.existing_anti_affinity, cycle, term.topology);
                 slots.iter().for_each(|(slot, count)| counts.add(*slot, i64::from(*count)));
@@ -146,21 +137,13 @@ impl Plugin for InterPodAffinity {
         Ok(())
     }
 
-    fn add_or_remove_pod(
-        &self,
-        cycle: &Cycle<'_>,
-        state: &mut CycleState,
-        pod: &PodInfo,
-        node: &NodeInfo,
-        added: bool,
-    ) {
+    fn add_or_remove_pod(&self, cycle: &Cycle<'_>, state: &mut CycleState, change: PodChange<'_>) {
+        let PodChange { pod, node, added } = change;
         let step = if added { 1 } else { -1 };
         let plugin_state = &mut state.pod_affinity;
-        plugin_state
-            .affinity
-            .iter_mut()
-            .chain(&mut plugin_state.anti_affinity)
-            .for_each(|matches| matches.add_or_remove_pod(cycle, pod, node, added));
+        for matches in plugin_state.affinity.iter_mut().chain(&mut plugin_state.anti_affinity) {
+            matches.query.count(&mut matches.tally, change, cycle.cache.namespaces());
+        }
         for term in pod.terms.iter().flat_map(|terms| &terms.anti_affinity) {
             if contains(cycle, term, cycle.pod) {
                 entry(&mut plugin_state.existing_anti_affinity, cycle, term.topology).add(node.slot, step);
@@ -170,7 +153,7 @@ impl Plugin for InterPodAffinity {
 
     fn pre_score(&self, cycle: &Cycle<'_>, state: &mut CycleState, _nodes: &[u32]) -> bool {
         let preferred = cycle.pod.terms.as_ref().map_or(&[][..], |terms| &terms.preferred);
-        if preferred.is_empty() && cycle.cache.terms().has_no_scoring_terms() {
+        if preferred.is_empty() && cycle.cache.terms.has_no_scoring_terms() {
             return false;
         }
         let mut scores = Vec::new();
@@ -179,8 +162,8 @@ impl Plugin for InterPodAffinity {
             entry(&mut scores, cycle, term.topology).add_all(&tally, *weight);
         }
         let hard = cycle.profile.hard_affinity_weight;
-        let near = cycle.cache.terms().affinity.iter().filter(|_| hard > 0).map(|(term, slots)| (hard, term, slots));
-        let others = cycle.cache.terms().preferred.iter().map(|((weight, term), slots)| (*weight, term, slots));
+        let near = cycle.cache.terms.affinity.iter().filter(|_| hard > 0).map(|(term, slots)| (hard, term, slots));
+        let others = cycle.cache.terms.preferred.iter().map(|((weight, term), slots)| (*weight, term, slots));
         for (weight, term, slots) in near.chain(others) {
             if contains(cycle, term, cycle.pod) {
                 let by_domain = entry(&mut scores, cycle, term.topology);

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use super::{CycleState, Plugin};
-use crate::cache::{Cache, Tally, TallyQuery};
+use crate::cache::{Cache, PodChange, Tally, TallyQuery};
 use crate::framework::{ClusterEvent, Cycle, MAX_NODE_SCORE, PreFilterResult, Rejection};
 use crate::model::{
     NodeInfo, PodGroup, PodInfo, RequiredNodeAffinity, Selector, SpreadConstraint, Unsatisfiable, hashed,
@@ -105,10 +105,6 @@ fn topologies(constraints: &[SpreadConstraint]) -> Vec<u64> {
 }
 
 impl Plugin for PodTopologySpread {
-    fn name(&self) -> &'static str {
-        "PodTopologySpread"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, state: &mut CycleState) -> PreFilterResult {
         let constraints = constraints(cycle, Unsatisfiable::DoNotSchedule);
         let strict = |constraint: &SpreadConstraint| {
@@ -138,17 +134,9 @@ impl Plugin for PodTopologySpread {
         Ok(())
     }
 
-    fn add_or_remove_pod(
-        &self,
-        cycle: &Cycle<'_>,
-        state: &mut CycleState,
-        pod: &PodInfo,
-        node: &NodeInfo,
-        added: bool,
-    ) {
+    fn add_or_remove_pod(&self, cycle: &Cycle<'_>, state: &mut CycleState, change: PodChange<'_>) {
         for strict in &mut state.spread.strict {
-            let location = (node.slot, &*node.attrs);
-            if strict.query.count(&mut strict.tally, pod, location, added, cycle.cache.namespaces()) {
+            if strict.query.count(&mut strict.tally, change, cycle.cache.namespaces()) {
                 strict.update_min_count();
             }
         }

@@ -7,10 +7,6 @@ use crate::framework::{Cycle, PreFilterResult, Rejection};
 pub(crate) struct DynamicResources;
 
 impl Plugin for DynamicResources {
-    fn name(&self) -> &'static str {
-        "DynamicResources"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
         if cycle.spec.has_resource_claims {
             return PreFilterResult::Reject(Rejection::unresolvable(

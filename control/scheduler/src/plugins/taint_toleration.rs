@@ -10,12 +10,8 @@ use crate::model::{NodeInfo, PREFER_NO_SCHEDULE, PodInfo};
 pub(crate) struct TaintToleration;
 
 impl Plugin for TaintToleration {
-    fn name(&self) -> &'static str {
-        "TaintToleration"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
-        if cycle.cache.node_counts().tainted == 0 { PreFilterResult::Skip } else { PreFilterResult::Filter }
+        if cycle.cache.node_counts.tainted == 0 { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }
 
     fn filter(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> Result<(), Rejection> {
@@ -29,7 +25,7 @@ impl Plugin for TaintToleration {
     fn pre_score(&self, cycle: &Cycle<'_>, _state: &mut CycleState, nodes: &[u32]) -> bool {
         let prefers =
             |slot: &u32| cycle.cache.node(*slot).attrs.taints.iter().any(|taint| taint.effect == PREFER_NO_SCHEDULE);
-        cycle.cache.node_counts().tainted > 0 && nodes.iter().any(prefers)
+        cycle.cache.node_counts.tainted > 0 && nodes.iter().any(prefers)
     }
 
     fn score(&self, cycle: &Cycle<'_>, _state: &CycleState, node: &NodeInfo) -> i64 {

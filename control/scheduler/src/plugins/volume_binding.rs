@@ -94,10 +94,6 @@ fn check_image(claim: &ClaimInfo, node: &NodeInfo, bytes: u64) -> Result<(), Rej
 }
 
 impl Plugin for VolumeBinding {
-    fn name(&self) -> &'static str {
-        "VolumeBinding"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, state: &mut CycleState) -> PreFilterResult {
         let (pod, storage) = (cycle.pod, &cycle.cache.storage);
         for name in &pod.claims {

@@ -1,7 +1,7 @@
 //! VolumeRestrictions: a `ReadWriteOncePod` claim may be used by only one pod.
 
 use super::{CycleState, Plugin};
-use crate::cache::Cache;
+use crate::cache::{Cache, PodChange};
 use crate::framework::{ClusterEvent, Cycle, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodInfo};
 use corten_client::Key;
@@ -9,10 +9,6 @@ use corten_client::Key;
 pub(crate) struct VolumeRestrictions;
 
 impl Plugin for VolumeRestrictions {
-    fn name(&self) -> &'static str {
-        "VolumeRestrictions"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, state: &mut CycleState) -> PreFilterResult {
         let storage = &cycle.cache.storage;
         let namespace = &cycle.pod.key.namespace;
@@ -35,14 +31,8 @@ impl Plugin for VolumeRestrictions {
         ))
     }
 
-    fn add_or_remove_pod(
-        &self,
-        cycle: &Cycle<'_>,
-        state: &mut CycleState,
-        pod: &PodInfo,
-        _node: &NodeInfo,
-        added: bool,
-    ) {
+    fn add_or_remove_pod(&self, cycle: &Cycle<'_>, state: &mut CycleState, change: PodChange<'_>) {
+        let PodChange { pod, added, .. } = change;
         if pod.namespace != cycle.pod.namespace {
             return;
         }

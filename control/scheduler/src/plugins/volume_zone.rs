@@ -17,10 +17,6 @@ fn volumes<'a>(cycle: &Cycle<'a>) -> impl Iterator<Item = &'a Arc<VolumeInfo>> {
 }
 
 impl Plugin for VolumeZone {
-    fn name(&self) -> &'static str {
-        "VolumeZone"
-    }
-
     fn pre_filter(&self, cycle: &Cycle<'_>, _state: &mut CycleState) -> PreFilterResult {
         if volumes(cycle).next().is_none() { PreFilterResult::Skip } else { PreFilterResult::Filter }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use corten_api::api::core::v1::{Binding, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::meta::ObjectMeta;
 use corten_api::well_known::SELECTED_NODE_ANNOTATION;
-use corten_client::{Api, Key, Writes, error_message, reference};
+use corten_client::{Api, Key, Writes, error_message};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -34,26 +34,18 @@ impl Writer {
             Ok(()) => self.create_binding(placement).await,
             Err(failure) => Err(failure),
         };
-        let object = self.feed.pods.by_key(&pod.key).map(|object| reference(&*object));
-        let recorder = self.recorders.get(&placement.scheduler);
-        match result {
+        match &result {
             Ok(()) => {
                 tracing::debug!("bound the pod");
-                if let Some((object, recorder)) = object.zip(recorder) {
-                    let message = format!("Successfully assigned {} to {}", pod.key, placement.node);
-                    recorder.normal(&self.clock, object, "Scheduled", message);
-                }
-                true
+                let message = format!("Successfully assigned {} to {}", pod.key, placement.node);
+                self.record_normal(&pod.key, &placement.scheduler, "Scheduled", message);
             }
             Err(error) => {
                 tracing::debug!(error, "cannot bind pod");
-                // No event is recorded for a deleted pod.
-                if let Some((object, recorder)) = object.zip(recorder) {
-                    recorder.warning(&self.clock, object, "FailedScheduling", format!("binding failed: {error}"));
-                }
-                false
+                self.record_failed_scheduling(&pod.key, &placement.scheduler, &format!("binding failed: {error}"));
             }
         }
+        result.is_ok()
     }
 
     async fn create_binding(&self, placement: &Placement) -> Result<(), Failure> {
@@ -96,7 +88,7 @@ impl Writer {
             }
         }
         writes.wait_for_caches().await;
-        let mut changes = self.feed.watch_claims();
+        let mut changes = self.feed.claims_changed.clone();
         let all_bound = async {
             loop {
                 changes.mark_unchanged();
@@ -118,10 +110,8 @@ impl Writer {
             scheduler,
             &format!("node {node} was chosen, and claims have no volume yet: {claims}"),
         );
-        match tokio::time::timeout(VOLUME_BIND_TIMEOUT, all_bound).await {
-            Ok(result) => result,
-            Err(_) => Err("timed out waiting for volumes to be bound".to_owned()),
-        }
+        let result = tokio::time::timeout(VOLUME_BIND_TIMEOUT, all_bound).await;
+        result.map_err(|_| "timed out waiting for volumes to be bound")?
     }
 
     /// Sets a volume's `claimRef`; the volume controller completes the binding.

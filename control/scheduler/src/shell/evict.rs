@@ -1,7 +1,7 @@
 //! Deletion of preemption victims.
 
 use corten_api::api::core::v1::Pod;
-use corten_client::{Api, reference};
+use corten_client::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
 
@@ -44,10 +44,8 @@ impl Writer {
         if is_gone(&api, victim, deleted).await? {
             return Ok(());
         }
-        if let Some((object, recorder)) = self.feed.pods.by_key(key).zip(self.recorders.get(scheduler)) {
-            let message = format!("Preempted by pod {} on node {}", pod.uid, victim.node);
-            recorder.normal(&self.clock, reference(&*object), "Preempted", message);
-        }
+        let message = format!("Preempted by pod {} on node {}", pod.uid, victim.node);
+        self.record_normal(key, scheduler, "Preempted", message);
         Ok(())
     }
 }

@@ -16,13 +16,14 @@ use tokio::sync::watch;
 use super::inbox::{Id, Inbox};
 use crate::cache::{Budget, CapacityInfo, ClaimInfo, ClassInfo, VolumeInfo};
 use crate::core::Core;
+use crate::framework::ClusterEvent;
 use crate::model::{Labels, NodeAttributes, PodInfo, Selector, hashed};
 
 /// The scheduler's informers and the set of changed objects.
 pub(super) struct Feed {
-    inbox: Arc<Inbox>,
-    /// Incremented on every claim event.
-    claims_changed: watch::Receiver<u64>,
+    pub(super) inbox: Arc<Inbox>,
+    /// Signals every claim event.
+    pub(super) claims_changed: watch::Receiver<()>,
     pub(super) pods: Informer<Pod>,
     pub(super) nodes: Informer<Node>,
     pub(super) claims: Informer<PersistentVolumeClaim>,
@@ -51,7 +52,7 @@ fn listen<K: corten_client::Kind>(informer: &Informer<K>, inbox: &Arc<Inbox>, id
 
 impl Feed {
     pub(super) fn new(informers: &Informers) -> Self {
-        let (count, claims_changed) = watch::channel(0);
+        let (claim_events, claims_changed) = watch::channel(());
         let feed = Self {
             inbox: Arc::default(),
             claims_changed,
@@ -85,7 +86,7 @@ impl Feed {
         listen(&feed.replica_sets, inbox, Id::ReplicaSet);
         listen(&feed.stateful_sets, inbox, Id::StatefulSet);
         listen(&feed.controllers, inbox, Id::ReplicationController);
-        feed.claims.on_change(move |_, _| count.send_modify(|count| *count = count.wrapping_add(1)));
+        feed.claims.on_change(move |_, _| claim_events.send_replace(()));
         feed
     }
 
@@ -96,21 +97,6 @@ impl Feed {
         tokio::join!(self.drivers.synced(), self.capacities.synced());
         tokio::join!(self.services.synced(), self.replica_sets.synced());
         tokio::join!(self.stateful_sets.synced(), self.controllers.synced());
-    }
-
-    /// Returns the objects that changed since the last call.
-    pub(super) fn drain(&self) -> Vec<Id> {
-        self.inbox.drain()
-    }
-
-    /// Waits until an object has changed.
-    pub(super) async fn changed(&self) {
-        self.inbox.changed().await;
-    }
-
-    /// Subscribes to claim events.
-    pub(super) fn watch_claims(&self) -> watch::Receiver<u64> {
-        self.claims_changed.clone()
     }
 
     /// Returns a pod from the informer cache, unless it has terminated.
@@ -130,7 +116,7 @@ impl Feed {
                 let namespace = self.namespaces.get("", name);
                 let labels = namespace.map(|namespace| Labels::from_api(namespace.metadata.labels.as_ref()));
                 if core.cache.set_namespace(hashed(name), labels) {
-                    core.namespaces_changed(now);
+                    core.notify(&ClusterEvent::Namespaces, now);
                 }
             }
             Id::Budget(key) => core.cache.budgets.set(key.clone(), self.budgets.by_key(key).map(|pdb| budget(&pdb))),
@@ -165,7 +151,7 @@ impl Feed {
         let changed = match id {
             Id::Claim(key) => {
                 if storage.set_claim(key.clone(), self.claims.by_key(key).map(|claim| ClaimInfo::from_api(&claim))) {
-                    core.claim_changed(key, now);
+                    core.notify(&ClusterEvent::Claim(key), now);
                 }
                 return;
             }
@@ -196,7 +182,7 @@ impl Feed {
             _ => false,
         };
         if changed {
-            core.storage_changed(now);
+            core.notify(&ClusterEvent::Storage, now);
         }
     }
 }

@@ -42,6 +42,7 @@ impl Inbox {
         }
     }
 
+    /// Returns the objects that changed since the last call.
     pub(super) fn drain(&self) -> Vec<Id> {
         std::mem::take(&mut *self.changed.lock()).0
     }

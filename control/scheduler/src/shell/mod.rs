@@ -108,7 +108,7 @@ impl Shell {
             let pause = pause.map_or(Duration::MAX, Result::unwrap_or_default).max(Duration::from_millis(1));
             let feed = &self.writer.feed;
             tokio::select! {
-                () = feed.changed() => {}
+                () = feed.inbox.changed() => {}
                 Some(done) = self.writes.join_next() => self.finish(done),
                 () = tokio::time::sleep(pause), if pause < Duration::MAX => {}
             }
@@ -138,7 +138,7 @@ impl Shell {
             self.finish(done);
         }
         let writer = Arc::clone(&self.writer);
-        for id in writer.feed.drain() {
+        for id in writer.feed.inbox.drain() {
             let now = writer.clock.now();
             writer.feed.apply(&mut self.core, &id, now);
             let inbox::Id::Pod(key) = id else { continue };

@@ -93,7 +93,14 @@ impl Writer {
         update.patch(&pod, self.clock.now()).is_some().then_some(update)
     }
 
-    /// Records a `FailedScheduling` event.
+    /// Records a normal event, unless the pod was deleted.
+    pub(super) fn record_normal(&self, key: &Key, scheduler: &str, reason: &str, message: String) {
+        if let Some((pod, recorder)) = self.feed.pods.by_key(key).zip(self.recorders.get(scheduler)) {
+            recorder.normal(&self.clock, reference(&*pod), reason, message);
+        }
+    }
+
+    /// Records a `FailedScheduling` event, unless the pod was deleted.
     pub(super) fn record_failed_scheduling(&self, key: &Key, scheduler: &str, message: &str) {
         if let Some((pod, recorder)) = self.feed.pods.by_key(key).zip(self.recorders.get(scheduler)) {
             recorder.warning(&self.clock, reference(&*pod), "FailedScheduling", message);

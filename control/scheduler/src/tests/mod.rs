@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 
 use crate::cache::{CapacityInfo, ClaimInfo, ClassInfo, VolumeInfo};
 use crate::core::{Core, Step};
+use crate::framework::ClusterEvent;
 use crate::model::{Labels, NodeAttributes, PodInfo, hashed};
 use crate::{Decisions, Profile};
 
@@ -73,7 +74,7 @@ impl World {
     fn claim(&mut self, object: Value) {
         let claim: PersistentVolumeClaim = serde_json::from_value(object).expect("a claim");
         if self.core.cache.storage.set_claim(Key::from_object(&claim), Some(ClaimInfo::from_api(&claim))) {
-            self.core.claim_changed(&Key::from_object(&claim), self.now);
+            self.core.notify(&ClusterEvent::Claim(&Key::from_object(&claim)), self.now);
         }
     }
 
@@ -81,7 +82,7 @@ impl World {
         let volume: PersistentVolume = serde_json::from_value(object).expect("a volume");
         let info = VolumeInfo::from_api(&volume);
         if self.core.cache.storage.set_volume(&info.name.clone(), Some(info)) {
-            self.core.storage_changed(self.now);
+            self.core.notify(&ClusterEvent::Storage, self.now);
         }
     }
 
@@ -94,14 +95,14 @@ impl World {
     fn capacity(&mut self, object: Value) {
         let capacity: CSIStorageCapacity = serde_json::from_value(object).expect("a capacity");
         if self.core.cache.storage.set_capacity(&Key::from_object(&capacity), Some(CapacityInfo::from_api(&capacity))) {
-            self.core.storage_changed(self.now);
+            self.core.notify(&ClusterEvent::Storage, self.now);
         }
     }
 
     fn namespace(&mut self, name: &str, labels: &[(&str, &str)]) {
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         self.core.cache.set_namespace(hashed(name), Some(Labels::from_api(Some(&labels))));
-        self.core.namespaces_changed(self.now);
+        self.core.notify(&ClusterEvent::Namespaces, self.now);
     }
 
     fn advance(&mut self, seconds: u64) {

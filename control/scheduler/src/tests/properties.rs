@@ -236,7 +236,7 @@ proptest! {
             let cache = &model.world.core.cache;
             for reference in &queries {
                 let tally = cache.tally(&reference.query);
-                let at = |number: &u8| tally.at(cache.slot(&node_name(*number))?).map(|count| count as usize);
+                let at = |number: &u8| tally.at(cache.nodes.slot(&node_name(*number))?).map(|count| count as usize);
                 let actual: Vec<Option<usize>> = model.nodes.keys().map(at).collect();
                 prop_assert_eq!(actual, reference.expected_counts(&model.nodes, &model.pods));
             }
@@ -273,9 +273,9 @@ proptest! {
         let mut world = World::new();
         nodes.iter().for_each(|(_, node)| world.node(node));
         pods.iter().for_each(|(_, pod)| world.pod(pod));
-        world.core.cache.refresh_order();
+        world.core.cache.nodes.refresh_order();
         let incoming = parsed(&pod("try", spec));
-        for slot in world.core.cache.order().to_vec() {
+        for slot in world.core.cache.nodes.order().to_vec() {
             let (simulated, existing) = {
                 let cache = &world.core.cache;
                 let profile = Profile::default();
