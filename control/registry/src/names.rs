@@ -1,10 +1,11 @@
 //! Repository names, tags and digests. Each is validated, and so is safe in paths and headers.
 
 use std::fmt;
+use std::fs::File;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use corten_image::ImageRef;
+use corten_image::{BlobWriter, ImageRef};
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 use crate::error::{Code, Error, Result};
@@ -110,8 +111,17 @@ impl Digest {
         self.verify(&format!("{algorithm}:{}", hex?))
     }
 
+    /// Fails unless the data of a writer has this digest. Blocks.
+    pub(crate) fn verify_written(&self, writer: &BlobWriter) -> Result<()> {
+        if self.is_sha256() {
+            return self.verify(&writer.written().digest);
+        }
+        // Clients need not state the algorithm before the last request, so the data is read again.
+        self.verify_content(File::open(writer.path())?)
+    }
+
     /// Fails unless the content that was received has this digest.
-    pub(crate) fn verify(&self, received: &str) -> Result<()> {
+    fn verify(&self, received: &str) -> Result<()> {
         if self.as_str() == received {
             return Ok(());
         }

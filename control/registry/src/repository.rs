@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corten_base::sync_dir;
-use corten_image::{BlobWriter, ImageStore, Lease};
+use corten_image::{BlobWriter, ImageStore, Lease, REGISTRY_LEASE_PREFIX};
 
 use crate::error::{Code, Error, Result};
 use crate::manifest::Manifest;
@@ -30,8 +30,6 @@ const BLOBS: &str = "blobs";
 const MANIFESTS: &str = "manifests";
 const TAGS: &str = "tags";
 const UNTAGGED: &str = "untagged";
-/// Start of the names of the repositories' leases.
-pub(crate) const LEASE_PREFIX: &str = corten_image::REGISTRY_LEASE_PREFIX;
 /// The file that is being written. There is one writer at a time.
 const TEMPORARY: &str = "tmp";
 
@@ -162,11 +160,8 @@ impl Repository {
     /// Whether a manifest is intact, and has all the blobs that it requires.
     pub(crate) fn is_complete(&self, digest: &Digest) -> bool {
         let has_blob = |blob| self.blob(blob).is_ok_and(|file| file.is_some());
-        self.manifest(digest)
-            .ok()
-            .flatten()
-            .as_ref()
-            .is_some_and(|manifest| manifest.required_blobs.iter().all(has_blob))
+        let manifest = self.manifest(digest).ok().flatten();
+        manifest.as_ref().is_some_and(|manifest| manifest.required_blobs.iter().all(has_blob))
     }
 
     /// Records that a stored manifest was pushed again, to another server.
@@ -323,7 +318,7 @@ impl Repository {
 
     /// A hash, because the name alone may fill a file name.
     fn lease_name(&self) -> String {
-        Digest::of(self.name.as_str().as_bytes()).as_str().replace("sha256:", LEASE_PREFIX)
+        Digest::of(self.name.as_str().as_bytes()).as_str().replace("sha256:", REGISTRY_LEASE_PREFIX)
     }
 
     fn blob_path(&self, digest: &Digest) -> PathBuf {

@@ -7,15 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use corten_base::{KeyedMutex, try_blocking};
-use corten_image::{BlobWriter, DiskReserve, DiskSpace, ImageStore};
+use corten_image::{BlobWriter, DiskReserve, DiskSpace, ImageStore, REGISTRY_DIR};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
 use crate::error::{Code, Result};
 use crate::names::{Name, Reference, Tag};
 use crate::repository::{self, Repository};
 
-/// The directory of repositories, inside that of the image store.
-const DIRECTORY: &str = corten_image::REGISTRY_DIR;
 /// Namespaces that may have manifests in memory at a time.
 const MAX_PARSERS: usize = 4;
 
@@ -44,7 +42,7 @@ pub fn has_tag(images_dir: &Path, repository: &str, tag: &str) -> bool {
 #[must_use]
 pub fn stored_digest(images_dir: &Path, repository: &str, version: &str) -> Option<String> {
     repository::stored_digest(
-        &images_dir.join(DIRECTORY),
+        &images_dir.join(REGISTRY_DIR),
         &Name::parse(repository).ok()?,
         &Reference::parse(version).ok()??,
     )
@@ -167,6 +165,6 @@ impl Storage {
     }
 
     fn dir(&self) -> PathBuf {
-        self.images_dir.join(DIRECTORY)
+        self.images_dir.join(REGISTRY_DIR)
     }
 }

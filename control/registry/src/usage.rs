@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use corten_admin_api::repositories::{RepositoryUsage, Usage};
 use corten_base::try_blocking;
-use corten_image::ImageStore;
+use corten_image::{ImageStore, REGISTRY_LEASE_PREFIX};
 
 use crate::error::Result;
 use crate::orphans::Hidden;
-use crate::repository::{LEASE_PREFIX, Repository};
+use crate::repository::Repository;
 use crate::{Registry, User, Verb};
 
 impl Registry {
@@ -32,7 +32,7 @@ impl Registry {
 /// Returns the size of the blobs that the registry has in an image store. It need not be running. Blocks.
 pub fn stored_bytes(store: &ImageStore) -> corten_image::Result<u64> {
     let mut digests = BTreeSet::new();
-    for name in store.leases().names(LEASE_PREFIX)? {
+    for name in store.leases().names(REGISTRY_LEASE_PREFIX)? {
         digests.extend(store.leases().find(&name)?.map(|lease| lease.blobs()).transpose()?.unwrap_or_default());
     }
     Ok(digests.iter().filter_map(|digest| Some(store.catalog().open_blob(digest).ok()?.metadata().ok()?.len())).sum())

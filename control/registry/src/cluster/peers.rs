@@ -1,6 +1,5 @@
 //! Requests to the other servers: downloads of manifests and blobs, and the requests of clients that are forwarded.
 
-use std::fs::File;
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,11 +74,8 @@ impl Replica {
     pub(crate) fn ask_all<'a>(&'a self, user: &'a str, head: &'a Parts) -> futures::stream::BoxStream<'a, Response> {
         let ask = move |server: String| async move {
             let response = timeout(RESPONSE_TIMEOUT, self.forward(&server, user, head, Incoming::default())).await;
-            let status = |response: &Response| response.status();
-            response
-                .ok()?
-                .ok()
-                .filter(|found| status(found) != StatusCode::NOT_FOUND && !status(found).is_server_error())
+            let is_found = |status: StatusCode| status != StatusCode::NOT_FOUND && !status.is_server_error();
+            response.ok()?.ok().filter(|response| is_found(response.status()))
         };
         let requests: futures::stream::FuturesUnordered<_> = self.peers().into_iter().map(ask).collect();
         requests.filter_map(std::future::ready).boxed()
@@ -184,11 +180,7 @@ impl Replica {
         let digest = digest.clone();
         let server = server.to_owned();
         try_blocking(move || {
-            let verified = match digest.is_sha256() {
-                true => digest.verify(&writer.written().digest),
-                false => digest.verify_content(File::open(writer.path())?),
-            };
-            verified.map_err(|_| failed(&server, format!("its copy of {digest} is damaged")))?;
+            digest.verify_written(&writer).map_err(|_| failed(&server, format!("its copy of {digest} is damaged")))?;
             writer.sync()?;
             Ok(writer)
         })

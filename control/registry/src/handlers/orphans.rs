@@ -124,11 +124,7 @@ impl Handlers {
 }
 
 fn suffixes(store: &Store, prefix: &str) -> Vec<String> {
-    store
-        .snapshot()
-        .prefix(prefix.as_bytes())
-        .map(|(key, _)| String::from_utf8_lossy(&key[prefix.len()..]).into_owned())
-        .collect()
+    store.snapshot().below(prefix).map(|(suffix, _)| suffix.to_owned()).collect()
 }
 
 async fn write(store: &Store, ops: Vec<Op>) -> Result<()> {

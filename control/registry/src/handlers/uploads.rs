@@ -1,6 +1,5 @@
 //! Blob uploads, monolithic, chunked and streamed, and cross-repository mounts.
 
-use std::fs::File;
 use std::sync::Arc;
 
 use corten_base::try_blocking;
@@ -157,12 +156,7 @@ impl Handlers {
         let (writer, expected) = (self.uploads.end(&mut upload)?, digest.clone());
         // The slow part does not hold the repository's lock.
         let writer = try_blocking(move || -> Result<_> {
-            if expected.is_sha256() {
-                expected.verify(&writer.written().digest)?;
-            } else {
-                // Clients need not state the algorithm before the last request, so the data is read again.
-                expected.verify_content(File::open(writer.path())?)?;
-            }
+            expected.verify_written(&writer)?;
             writer.sync()?;
             Ok(writer)
         });
