@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use corten_base::{Backoff, Clock, Timestamp};
+use crc32c::Crc32cWriter;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
@@ -178,33 +179,16 @@ fn save(
 ) -> anyhow::Result<u64> {
     let written = std::cell::Cell::new(0);
     let mut content = |output: &mut dyn Write| {
-        let mut output = Checksummed { output, checksum: 0 };
-        write(&mut output).map(|()| written.set(output.checksum))
+        let mut output = Crc32cWriter::new(output);
+        write(&mut output).map(|()| written.set(output.crc32c()))
     };
     let verify = |input: &mut dyn Read| {
-        let mut read = Checksummed { output: &mut io::sink(), checksum: 0 };
+        let mut read = Crc32cWriter::new(io::sink());
         io::copy(input, &mut read)?;
-        ensure!(read.checksum == written.get(), "it differs from what was written");
+        ensure!(read.crc32c() == written.get(), "it differs from what was written");
         Ok(())
     };
     destination.save(name, &mut content, &verify)
-}
-
-struct Checksummed<'a> {
-    output: &'a mut dyn Write,
-    checksum: u32,
-}
-
-impl Write for Checksummed<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.output.write(bytes)?;
-        self.checksum = crc32c::crc32c_append(self.checksum, &bytes[..count]);
-        Ok(count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.output.flush()
-    }
 }
 
 #[cfg(test)]
