@@ -162,12 +162,6 @@ impl External {
     }
 }
 
-impl std::fmt::Debug for External {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "external etcd at revision {}", self.view.revision())
-    }
-}
-
 /// Tries the endpoints in turn until one has set up and listed the cluster.
 async fn connect(etcd: &EtcdOptions, master: &Keyring, local: Option<&StateMachine>) -> Result<Connected, OpenError> {
     if etcd.endpoints.is_empty() || etcd.tls.is_none() && etcd.endpoints.iter().any(Endpoint::is_tls) {

@@ -44,7 +44,7 @@ impl Cluster {
     pub(super) fn generate(revision_offset: Revision, importing: bool) -> std::io::Result<Self> {
         let id = keyring::random_id();
         let record = Record { version: VERSION, id, revision_offset, importing, data_keys: String::new() };
-        Ok(Self { record, written_at: 0, data_keys: Keyring::new(keyring::random()?) })
+        Ok(Self { record, written_at: 0, data_keys: Keyring::generate()? })
     }
 
     /// Parses a record and decrypts its keys.

@@ -31,7 +31,7 @@ pub(super) fn txn(txn: &Txn, cluster: &Cluster, encrypted_prefix: &[u8]) -> Resu
     }
     let mut encrypts = false;
     for op in &txn.then {
-        let (Op::Put { key, .. } | Op::Delete { key }) = op;
+        let key = op.key();
         check_key(key)?;
         let op = match op {
             Op::Put { value, stamp, lease, .. } => {
