@@ -89,7 +89,9 @@ impl Cluster {
                 let service = control_plane.server().service(Identity::admin());
                 let service = control_plane.fallback().service(service, Caller::Admin, control::concerns_cluster);
                 tasks.spawn("control", control::serve(socket()?, service, tasks.cancelled()));
-                start_server(settings, control_plane)
+                tracing::info!("the API is served at {}", settings.node.url());
+                let connection = control_plane.node_connection();
+                (Role::Server(control_plane), connection)
             }
         };
         let (client, informers) = (connection.client.clone(), connection.informers.clone());
@@ -248,21 +250,6 @@ fn worker_options(config: &Configuration) -> Report {
         options: config.describe(),
         servers: Vec::new(),
     }
-}
-
-/// Connects the node in process.
-fn start_server(settings: &Settings, control_plane: ControlPlane) -> (Role, NodeConnection) {
-    tracing::info!("the API is served at {}", settings.node.url());
-    let connection = NodeConnection {
-        url: settings.node.url(),
-        client: control_plane.node_client(&settings.node.name),
-        informers: control_plane.informers().clone(),
-        pki: control_plane.pki().node(),
-        recreate_node: true,
-        lineage: control_plane.lineage(),
-        revocations: Arc::clone(control_plane.server().revocations()),
-    };
-    (Role::Server(control_plane), connection)
 }
 
 fn start_worker(

@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{self, Node};
+use crate::node::{self, Node, NodeConnection};
 use crate::revocation::{self, SaveCredentials};
 use crate::{dashboard, datastore, disk_reserve, fallback, history, ingress, options, scheduling};
 
@@ -137,28 +137,27 @@ impl ControlPlane {
         &self.cx.pki
     }
 
-    /// Returns the informers that all components in this process share.
+    /// Connects this machine's node in process. Its client uses the other servers while this one cannot use the store.
     #[must_use]
-    pub fn informers(&self) -> &Informers {
-        &self.cx.informers
-    }
-
-    /// Returns the client of this machine's node. It uses the other servers while this one cannot use the store.
-    #[must_use]
-    pub fn node_client(&self, name: &str) -> kube::Client {
-        fallback::node_client(&self.server, &self.fallback, name)
+    pub fn node_connection(&self) -> NodeConnection {
+        let node = self.cx.started().node();
+        let (store, cluster) = (self.cx.store.clone(), self.cx.pki.cluster_fingerprint());
+        NodeConnection {
+            url: node.url(),
+            client: fallback::node_client(&self.server, &self.fallback, &node.name),
+            informers: self.cx.informers.clone(),
+            pki: self.cx.pki.node(),
+            recreate_node: true,
+            // A new member learns the epoch with the cluster's data.
+            lineage: Box::new(move || corten_network::Lineage::new(&cluster, store.epoch()?)),
+            revocations: Arc::clone(self.server.revocations()),
+        }
     }
 
     /// Returns the choice between this server and the others.
     #[must_use]
     pub fn fallback(&self) -> &Arc<Fallback> {
         &self.fallback
-    }
-
-    /// Returns the source of its node's lineage. A new member learns the epoch with the cluster's data.
-    pub fn lineage(&self) -> corten_network::CurrentLineage {
-        let (store, cluster) = (self.cx.store.clone(), self.cx.pki.cluster_fingerprint());
-        Box::new(move || corten_network::Lineage::new(&cluster, store.epoch()?))
     }
 
     /// Subscribes to this server's role in the store.
@@ -257,8 +256,7 @@ impl ControlPlane {
     /// A failed component stops the process, so a component is healthy until it is cancelled.
     fn report_health(&self, name: &'static str) {
         let stopping = self.cx.tasks.cancelled();
-        self.server
-            .add_component(name, move || if stopping.is_cancelled() { Err("it has stopped".into()) } else { Ok(()) });
+        self.server.add_component(name, move || (!stopping.is_cancelled()).ok_or_else(|| "it has stopped".into()));
     }
 }
 
@@ -272,7 +270,7 @@ fn start_features(cx: &Arc<ServerContext>, health: &Arc<Health>, config: &Contro
     let snapshots = corten_snapshots::start(cx, health, (config.read_files)(FilesFor::Snapshot))?;
     let reserve = disk_reserve::for_pushes(cx.started().options.node_settings()?.eviction);
     let registry = corten_cluster_images::start(cx, health, reserve, config.random.clone())?;
-    corten_remote_builds::serve(cx, registry)?;
+    corten_remote_builds::serve(registry)?;
     corten_ca_rotation::start(cx, health);
     corten_maintenance::start(cx, health, snapshots);
     corten_options::start(cx, options::COMPONENTS)?;

@@ -8,7 +8,7 @@ use corten_apiserver::{Response, RouteRequest};
 use corten_client::Key;
 use corten_ingress_controller::{Config, Controller, Reader};
 use corten_routes::{FEED_VERSION, version_1};
-use corten_server::ServerContext;
+use corten_server::{ServerContext, require_method};
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full};
 
@@ -36,9 +36,7 @@ pub(crate) fn start(cx: &Arc<ServerContext>) -> anyhow::Result<Arc<Controller>> 
 }
 
 async fn handle(state: Arc<(Arc<ServerContext>, Arc<Controller>)>, request: RouteRequest) -> Result<Response, Status> {
-    if request.method != http::Method::GET {
-        return Err(Status::method_not_allowed());
-    }
+    require_method(&request, &[http::Method::GET])?;
     let ((cx, controller), node) = (&*state, request.node("only nodes can read the routing table")?);
     match &request.path[..] {
         [version] if version == FEED_VERSION || version == version_1::FEED_VERSION => {

@@ -9,7 +9,7 @@ use corten_admin_api::routes::SCHEDULING;
 use corten_api::node_network::internal_ip;
 use corten_api::status::Status;
 use corten_apiserver::{Response, RouteRequest};
-use corten_server::{ServerContext, unavailable};
+use corten_server::{ServerContext, require_method, unavailable};
 use http::{Method, StatusCode};
 use serde_json::Value;
 
@@ -31,9 +31,7 @@ pub(crate) fn serve(cx: &Arc<ServerContext>, local: Source) {
 
 impl Decisions {
     async fn get(self: Arc<Self>, request: RouteRequest) -> Result<Response, Status> {
-        if request.method != Method::GET && request.method != Method::HEAD {
-            return Err(Status::method_not_allowed());
-        }
+        require_method(&request, &[Method::GET, Method::HEAD])?;
         let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
         let document = match path.as_slice() {
             [LOCAL, path @ ..] => (self.local)(path),

@@ -9,6 +9,7 @@ use corten_build_api::{BaseImage, Image};
 use corten_cluster_images::{ClusterUser, Names};
 use corten_image::ImageRef;
 use corten_registry::{Registry, User, Verb};
+use corten_server::forbidden;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -55,9 +56,7 @@ impl Images {
             let denied =
                 |why| format!("cannot push {name}: {why}\nhint: a remote build needs the role edit in its namespace");
             let authorize = |verb| self.user().authorize(verb, name.repository());
-            authorize(Verb::Push)
-                .and(authorize(Verb::Pull))
-                .map_err(|why| Status::failure(403, "Forbidden", denied(why)))?;
+            authorize(Verb::Push).and(authorize(Verb::Pull)).map_err(|why| forbidden(denied(why)))?;
             Ok(name)
         };
         let default = (tags.is_empty() && !self.is_inspection).then_some(DEFAULT_NAME);

@@ -16,7 +16,6 @@ use corten_apiserver::{Body, Caller, Extension, Identity, Incoming};
 use corten_build_api::PROTOCOL;
 use corten_client::Api;
 use corten_cluster_images::ClusterRegistry;
-use corten_server::ServerContext;
 use futures::future::BoxFuture;
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -31,16 +30,15 @@ const MAX_BUILDS_PER_NAMESPACE: usize = 8;
 const MAX_TAGS: usize = 32;
 
 struct Builds {
-    cx: Arc<ServerContext>,
     registry: ClusterRegistry,
     /// Each running build holds a reference to the entry of its namespace.
     running: Mutex<HashMap<String, Arc<()>>>,
 }
 
 /// Adds the route.
-pub fn serve(cx: &Arc<ServerContext>, registry: ClusterRegistry) -> anyhow::Result<()> {
-    cx.api()?
-        .add_extension(BUILDS.path(), Arc::new(Builds { cx: Arc::clone(cx), registry, running: Mutex::default() }));
+pub fn serve(registry: ClusterRegistry) -> anyhow::Result<()> {
+    let api = registry.cx.api()?;
+    api.add_extension(BUILDS.path(), Arc::new(Builds { registry, running: Mutex::default() }));
     Ok(())
 }
 
@@ -68,11 +66,11 @@ impl Extension for Builds {
 impl Builds {
     async fn respond(&self, caller: Option<Caller>, request: Request<()>) -> Result<Response<Body>, Status> {
         let caller = caller.ok_or_else(Status::unauthorized)?;
-        let server = self.cx.api.upgrade().filter(|_| request.uri().path() == BUILDS.path());
+        let ClusterRegistry { cx, registry, names } = self.registry.clone();
+        let server = cx.api.upgrade().filter(|_| request.uri().path() == BUILDS.path());
         let Parameters { namespace, tags, requirements, is_inspection } =
             parse(request.uri().query().unwrap_or_default())?;
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-        let ClusterRegistry { registry, names } = self.registry.clone();
         let images = Images {
             server: server.ok_or_else(Status::no_such_path)?,
             registry,
@@ -103,11 +101,11 @@ impl Builds {
         }
         let targets = images.targets(tags)?;
         let slot = self.take_slot(&images.namespace)?;
-        let system = self.cx.client(Identity::controller_manager())?;
+        let system = self.registry.cx.client(Identity::controller_manager())?;
         let namespace = Api::<Namespace>::all(system.clone()).get(&images.namespace).await.map_err(pod::status)?;
         // A namespace does not inherit the cache of a deleted one with its name.
         let scope = namespace.metadata.uid.unwrap_or_default();
-        let user = self.cx.client(images.user.clone())?;
+        let user = self.registry.cx.client(images.user.clone())?;
         let pod = BuildPod::create(user, system, &images.namespace, requirements).await?;
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {

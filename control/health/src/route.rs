@@ -7,6 +7,7 @@ use std::time::Duration;
 use corten_admin_api::routes::WHY;
 use corten_api::status::Status;
 use corten_apiserver::{Response, RouteRequest};
+use corten_server::{require_method, require_no_path};
 use corten_why::Subject;
 use http::Method;
 use tokio::sync::Semaphore;
@@ -23,12 +24,8 @@ pub(crate) fn serve(health: &Arc<Health>) {
 
 async fn get(state: Arc<(Arc<Health>, Semaphore)>, request: RouteRequest) -> Result<Response, Status> {
     let (health, permits) = &*state;
-    if request.method != Method::GET {
-        return Err(Status::method_not_allowed());
-    }
-    if !request.path.is_empty() {
-        return Err(Status::no_such_path());
-    }
+    require_method(&request, &[Method::GET])?;
+    require_no_path(&request)?;
     let subject = parse(&request.query).map_err(Status::bad_request)?;
     let permit = tokio::time::timeout(QUEUE_TIMEOUT, permits.acquire()).await;
     let _permit =

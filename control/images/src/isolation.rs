@@ -1,26 +1,17 @@
 //! Decides which namespaces may use the registry's images.
 
-use std::sync::Arc;
-
 use corten_admin_api::repositories::INHERIT_ANNOTATION;
 use corten_apiserver::{Identity, ImagePolicy, ImageUse};
 use corten_image::ImageRef;
-use corten_registry::{Registry, former_owner, had_other_owner};
-use corten_server::ServerContext;
+use corten_registry::{former_owner, had_other_owner};
 use corten_store::Snapshot;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::names::Names;
+use crate::ClusterRegistry;
 use crate::user::{GROUP, RESOURCE, owners, split};
 
-pub(crate) struct Isolation {
-    pub(crate) cx: Arc<ServerContext>,
-    pub(crate) names: Arc<Names>,
-    pub(crate) registry: Arc<Registry>,
-}
-
-impl ImagePolicy for Isolation {
+impl ImagePolicy for ClusterRegistry {
     fn is_isolated(&self) -> bool {
         self.cx.config.current().options.image_isolation
     }
@@ -46,7 +37,7 @@ impl ImagePolicy for Isolation {
     }
 }
 
-impl Isolation {
+impl ClusterRegistry {
     fn decide(&self, namespace: &str, image: &str) -> Result<ImageUse, String> {
         if image.starts_with("sha256:") {
             return Err("an image ID names no repository; use the image's name".to_owned());
@@ -107,11 +98,8 @@ impl Isolation {
 
     fn authorize_pull(&self, user: Identity, repository: &str) -> Result<(), String> {
         let (namespace, name) = split(repository);
-        self.cx
-            .api()
-            .map_err(|_| "the server is stopping")?
-            .caller(user)
-            .authorize("get", GROUP, RESOURCE, namespace, name)
+        let api = self.cx.api().map_err(|_| "the server is stopping")?;
+        api.caller(user).authorize("get", GROUP, RESOURCE, namespace, name)
     }
 }
 

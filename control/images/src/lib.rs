@@ -29,6 +29,8 @@ pub use user::ClusterUser;
 /// The running registry.
 #[derive(Clone)]
 pub struct ClusterRegistry {
+    /// Its server.
+    pub cx: Arc<ServerContext>,
     /// Its content.
     pub registry: Arc<Registry>,
     /// Its host names.
@@ -65,19 +67,10 @@ pub fn start(
     ));
     cx.jobs.add("registry-names", RunsOn::Each, names::Recorder::new(&names, &registry));
     cx.serve(routes::IMAGE_USERS, &names, workloads::handle);
-    let state = Arc::new(repositories::Repositories {
-        cx: Arc::clone(cx),
-        registry: Arc::clone(&registry),
-        names: Arc::clone(&names),
-    });
-    cx.serve(routes::REPOSITORIES, &state, repositories::handle);
-    api.set_image_policy(Box::new(isolation::Isolation {
-        cx: Arc::clone(cx),
-        names: Arc::clone(&names),
-        registry: Arc::clone(&registry),
-    }));
-    copies::start(cx, health, &names)?;
-    let running = ClusterRegistry { registry, names };
+    let running = ClusterRegistry { cx: Arc::clone(cx), registry, names };
+    cx.serve(routes::REPOSITORIES, &Arc::new(running.clone()), repositories::handle);
+    api.set_image_policy(Box::new(running.clone()));
+    copies::start(cx, health, &running.names)?;
     api.add_extension("/v2", Arc::new(running.clone()));
     Ok(running)
 }

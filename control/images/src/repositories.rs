@@ -7,37 +7,26 @@ use corten_api::status::Status;
 use corten_apiserver::{Response, RouteRequest};
 use corten_base::duration::parse_option;
 use corten_registry::{Prune, Registry};
-use corten_server::ServerContext;
+use corten_server::require_no_path;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::names::Names;
+use crate::ClusterRegistry;
 use crate::resolve::resolve;
 use crate::user::ClusterUser;
 
-pub(crate) struct Repositories {
-    pub(crate) cx: Arc<ServerContext>,
-    pub(crate) registry: Arc<Registry>,
-    pub(crate) names: Arc<Names>,
-}
-
-pub(crate) async fn handle(state: Arc<Repositories>, request: RouteRequest) -> Result<Response, Status> {
-    if !request.path.is_empty() {
-        return Err(Status::no_such_path());
-    }
-    let (Repositories { cx, registry, names }, api) = (&*state, state.cx.api()?);
-    let user = ClusterUser::new(api.caller(request.user.clone()), names);
+pub(crate) async fn handle(state: Arc<ClusterRegistry>, request: RouteRequest) -> Result<Response, Status> {
+    require_no_path(&request)?;
+    let user = ClusterUser::new(state.cx.api()?.caller(request.user.clone()), &state.names);
     let parameter = |name: &str| {
         let mut pairs = url::form_urlencoded::parse(request.query.as_bytes());
         pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
     };
     let mut document = match parameter("image").filter(|_| request.method == Method::GET) {
-        Some(image) => {
-            resolve(&api, registry, names, user, &image, &parameter("namespace").unwrap_or_default()).await?
-        }
-        None => measure_or_prune(registry, &user, &request).await?,
+        Some(image) => resolve(&state, user, &image, &parameter("namespace").unwrap_or_default()).await?,
+        None => measure_or_prune(&state.registry, &user, &request).await?,
     };
-    document["server"] = cx.name().into();
+    document["server"] = state.cx.name().into();
     Ok(request.respond(&document))
 }
 

@@ -3,32 +3,31 @@
 //! The permission to create pods is enough to learn the digest of an image that those pods may run.
 
 use corten_api::status::Status;
-use corten_apiserver::{ImageUse, Server};
-use corten_registry::{Registry, User, Verb};
+use corten_apiserver::ImageUse;
+use corten_registry::{User, Verb};
+use corten_server::forbidden;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use serde_json::{Value, json};
 
-use crate::names::Names;
+use crate::ClusterRegistry;
 use crate::user::ClusterUser;
 
 /// Returns `isLocal`, which says whether the name is of this registry, and `digest` if the registry has the image.
 pub(crate) async fn resolve(
-    server: &Server,
-    registry: &Registry,
-    names: &Names,
+    ClusterRegistry { cx, registry, names }: &ClusterRegistry,
     user: ClusterUser,
     image: &str,
     namespace: &str,
 ) -> Result<Value, Status> {
     let Some(image) = names.parse(image) else { return Ok(json!({"isLocal": false})) };
     let user = PodCreator { user, namespace: namespace.to_owned() };
-    user.authorize(Verb::Pull, image.repository()).map_err(|denial| Status::failure(403, "Forbidden", denial))?;
+    user.authorize(Verb::Pull, image.repository()).map_err(forbidden)?;
     if user.creates_pods()
         && !namespace.is_empty()
-        && let ImageUse::Denied(why) = server.may_use_image(namespace, &image.to_string())
+        && let ImageUse::Denied(why) = cx.api()?.may_use_image(namespace, &image.to_string())
     {
-        return Err(Status::failure(403, "Forbidden", why));
+        return Err(forbidden(why));
     }
     let request = Request::head(format!("/v2/{}/manifests/{}", image.repository(), image.version()));
     let request = request.body(Empty::new().map_err(Into::into).boxed_unsync()).map_err(Status::internal)?;

@@ -224,11 +224,10 @@ fn slice(slice: &EndpointSlice) -> Option<(Key, Slice)> {
 }
 
 fn node(node: &core::Node) -> Node {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     Node {
         addresses: corten_api::node_network::internal_ips(node).collect(),
         external_address: corten_api::node_network::external_ip(node).map(IpAddr::V4),
-        is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+        is_ready: corten_api::node_state::has_condition(node, "Ready"),
         is_labelled: node.labels().get(NODE_LABEL).is_some_and(|value| value != "false"),
         is_excluded: node.labels().contains_key(EXCLUDE_FROM_BALANCERS_LABEL),
         listening: ingress_ports(node).collect(),

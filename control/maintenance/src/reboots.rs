@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use corten_admin_api::reboots::Step;
 use corten_api::api::core::v1::{Node, PersistentVolume, Pod};
-use corten_api::meta::ObjectMeta;
 use corten_api::replication::LABEL_PREFIX;
 use corten_api::status::Status;
 use corten_apiserver::Identity;
@@ -13,6 +12,7 @@ use corten_client::Api;
 use corten_jobs::{Job, Next, async_trait};
 use corten_server::turns::is_restarting_for_options;
 use corten_store::Changes;
+use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
@@ -44,7 +44,7 @@ impl Job for Driver {
 /// Returns whether there is more to do.
 async fn reconcile(maintenance: &Maintenance) -> Result<bool, Status> {
     maintenance.cx.nodes.synced().await;
-    let marked = Vec::from_iter(maintenance.cx.nodes.list().into_iter().filter(|node| is_marked(node)));
+    let marked = maintenance.cx.nodes.find(|node| node.annotations().contains_key(CORDON_ANNOTATION));
     if marked.is_empty() && maintenance.local()?.active_reboots().is_none() {
         return Ok(false);
     }
@@ -87,23 +87,14 @@ async fn reconcile(maintenance: &Maintenance) -> Result<bool, Status> {
     maintenance.update(advance).await.map(|_| true)
 }
 
-fn is_marked(node: &Node) -> bool {
-    node.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(CORDON_ANNOTATION))
-}
-
 async fn set_cordon(client: &kube::Client, node: &Node, is_cordoned: bool) -> Result<(), Status> {
-    let ObjectMeta { name, resource_version, .. } = &node.metadata;
     let annotations = json!({CORDON_ANNOTATION: is_cordoned.then_some("true")});
     let patch = Patch::Merge(json!({
-        "metadata": {"resourceVersion": resource_version, "annotations": annotations},
+        "metadata": {"resourceVersion": node.resource_version(), "annotations": annotations},
         "spec": {"unschedulable": is_cordoned.then_some(true)},
     }));
     let nodes = Api::<Node>::all(client.clone());
-    nodes
-        .patch(name.as_deref().unwrap_or_default(), &PatchParams::default(), &patch)
-        .await
-        .map(drop)
-        .map_err(Status::internal)
+    nodes.patch(&node.name_any(), &PatchParams::default(), &patch).await.map(drop).map_err(Status::internal)
 }
 
 /// Evicts the pods of a node, and returns what keeps one there.

@@ -11,8 +11,8 @@ use corten_api::api::core::v1::Node;
 use corten_api::status::Status;
 use corten_apiserver::{Identity, RouteRequest};
 use corten_client::Api;
-use corten_server::{ClusterFiles, SERVERS, ServerContext, unavailable, uninterrupted};
-use corten_store::{Invitation, Member, Peer, StoreError, Txn, cluster_version};
+use corten_server::{ClusterFiles, SERVERS, ServerContext, conflict, unavailable, uninterrupted};
+use corten_store::{Invitation, Member, StoreError, Txn, cluster_version};
 use http::Method;
 use kube::api::DeleteParams;
 use serde::{Deserialize, Serialize};
@@ -66,8 +66,6 @@ pub type ReadFiles = Box<dyn Fn() -> anyhow::Result<ClusterFiles> + Send + Sync>
 
 struct Members {
     cx: Arc<ServerContext>,
-    /// This server; `None` with an external etcd.
-    peer: Option<Peer>,
     read_files: ReadFiles,
     /// Held while replication starts.
     starting: tokio::sync::Mutex<()>,
@@ -75,8 +73,7 @@ struct Members {
 
 /// Adds the routes.
 pub fn serve(cx: &Arc<ServerContext>, read_files: ReadFiles) {
-    let (peer, starting) = (own_peer(cx.started()), tokio::sync::Mutex::default());
-    let members = Arc::new(Members { cx: Arc::clone(cx), peer, read_files, starting });
+    let members = Arc::new(Members { cx: Arc::clone(cx), read_files, starting: tokio::sync::Mutex::default() });
     for route in [JOIN_SERVER, MEMBERS, ROTATE_KEY] {
         cx.serve(route, &Arc::new((Arc::clone(&members), route)), |state, request| {
             uninterrupted(async move { Ok(request.respond(&state.0.handle(state.1, &request).await?)) })
@@ -92,7 +89,8 @@ impl Members {
                 Err(Status::failure(503, "ServiceUnavailable", "the server is starting; try again"))
             }
             (JOIN_SERVER, &Method::POST, []) => {
-                let join: JoinRequest = serde_json::from_slice(&request.body).map_err(|error| refused(&error))?;
+                let join: JoinRequest =
+                    serde_json::from_slice(&request.body).map_err(|error| conflict(error.to_string()))?;
                 let response = self.invite(&join, nodes).await?;
                 tracing::info!(
                     server = join.node_name,
@@ -118,26 +116,22 @@ impl Members {
         let JoinRequest { node_name: name, former_addresses, version } = join;
         let required = cluster_version::of(&self.cx.store.snapshot());
         if version.unwrap_or(cluster_version::FIRST) < required {
-            return Err(refused(&format!(
+            return Err(conflict(format!(
                 "the cluster has version {required}: install the servers' release on {name}"
             )));
         }
-        let members = if self.peer.is_some() { self.list().await? } else { Vec::new() };
+        let members = if self.cx.has_external_etcd() { Vec::new() } else { self.list().await? };
         let namesake = members.iter().find(|member| member.peer.name == *name);
         if namesake.is_some_and(|member| member.status.is_ok() || !former_addresses.contains(&member.peer.address.ip()))
         {
-            return Err(refused(&format!(
+            return Err(conflict(format!(
                 "a server named {name:?} is a member already: if it lost its data, run `corten member remove {name}` on \
                  another server and join again; otherwise choose another --node-name"
             )));
         }
-        if nodes
-            .get_opt(name)
-            .await
-            .map_err(|error| refused(&error))?
-            .is_some_and(|node| !may_resume(&node, former_addresses))
-        {
-            return Err(refused(&format!(
+        let node = nodes.get_opt(name).await.map_err(|error| conflict(error.to_string()))?;
+        if node.is_some_and(|node| !may_resume(&node, former_addresses)) {
+            return Err(conflict(format!(
                 "a node named {name:?} is already in the cluster: run `kubectl delete node {name}`, or choose another \
                  --node-name"
             )));
@@ -156,13 +150,13 @@ impl Members {
                 invitation: replicate(self.cx.started(), &self.cx.store, &self.cx.pki).await?,
             })
         };
-        prepare.await.map_err(|error| refused(&format!("{error:#}")))
+        prepare.await.map_err(|error| conflict(format!("{error:#}")))
     }
 
     async fn list(&self) -> Result<Vec<Member>, Status> {
-        let Some(peer) = &self.peer else {
-            return Err(refused(
-                &"the data is in an external etcd, whose members etcdctl manages; `kubectl get endpoints kubernetes` \
+        let Some(peer) = own_peer(self.cx.started()) else {
+            return Err(conflict(
+                "the data is in an external etcd, whose members etcdctl manages; `kubectl get endpoints kubernetes` \
                   lists the servers, and `kubectl delete node` removes one",
             ));
         };
@@ -170,12 +164,12 @@ impl Members {
         if !members.is_empty() || self.cx.store.is_shared() {
             return Ok(members);
         }
-        Ok(vec![Member { id: status.id, peer: peer.clone(), is_voter: true, status: Ok(status) }])
+        Ok(vec![Member { id: status.id, peer, is_voter: true, status: Ok(status) }])
     }
 
     async fn remove(&self, name: &str, nodes: &Api<Node>) -> Result<(), Status> {
         self.cx.store.read_barrier().await.map_err(|error| {
-            refused(&format!("{error}: start the other servers or, if they are lost, run `corten member recover`"))
+            conflict(format!("{error}: start the other servers or, if they are lost, run `corten member recover`"))
         })?;
         let members = self.list().await?;
         let Some(member) =
@@ -189,7 +183,7 @@ impl Members {
         };
         // Afterwards, this server could neither confirm the removal nor delete the Node.
         if member.id == self.cx.store.status().id && members.len() > 1 {
-            return Err(refused(&format!("{name} is this server: run the command on another one")));
+            return Err(conflict(format!("{name} is this server: run the command on another one")));
         }
         self.cx.store.remove_member(member.id).await.map_err(store_error)?;
         // The servers would delete this record soon. Until then, the next command would count the member's images as copies.
@@ -214,13 +208,9 @@ fn may_resume(node: &Node, former_addresses: &[IpAddr]) -> bool {
     is_same || is_silent && !former_addresses.is_empty()
 }
 
-fn refused(why: &impl ToString) -> Status {
-    Status::failure(409, "Conflict", why.to_string())
-}
-
 fn store_error(error: StoreError) -> Status {
     match error {
-        StoreError::Refused(why) => refused(&why),
+        StoreError::Refused(why) => conflict(why),
         error => unavailable(error),
     }
 }

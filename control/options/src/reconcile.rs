@@ -18,6 +18,7 @@ use corten_jobs::{Job, Next, async_trait};
 use corten_pki::Rotation;
 use corten_server::{Fingerprint, Member, SERVERS, ServerContext, ServerRecord, turns};
 use corten_store::{Changes, Op, Role, Txn, cluster_version};
+use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -97,7 +98,7 @@ fn supported_version() -> u32 {
 }
 
 fn has_label(node: &Node) -> bool {
-    node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVER_LABEL))
+    node.labels().contains_key(SERVER_LABEL)
 }
 
 impl Reconciler {
@@ -145,7 +146,7 @@ impl Reconciler {
         let refusal = error.clone().filter(|_| must_retry);
 
         let mut writes = self.bookkeeping(&state, error, restart_reasons.is_empty());
-        if restart_reasons.is_empty() && state.restarting.as_deref() == Some(cx.name()) {
+        if restart_reasons.is_empty() && state.servers.restarting.as_deref() == Some(cx.name()) {
             writes.then.push(Op::Delete { key: turns::OPTIONS.into() });
         }
         if !writes.then.is_empty() {
@@ -163,7 +164,7 @@ impl Reconciler {
     async fn publish(&mut self, state: &State) -> anyhow::Result<bool> {
         let name = self.cx.name();
         // The comparison with the other servers needs this one's record.
-        let is_recorded = state.members.iter().any(|member| {
+        let is_recorded = state.servers.members.iter().any(|member| {
             member.name == name
                 && member.record.as_ref().is_some_and(|record| record.unsettled == self.fingerprints(state))
         });
@@ -236,7 +237,7 @@ impl Reconciler {
     fn bookkeeping(&self, state: &State, error: Option<String>, is_final: bool) -> Txn {
         let node = self.cx.started().node();
         let mut txn = Txn::default();
-        for member in &state.members {
+        for member in &state.servers.members {
             let empty = ServerRecord {
                 version: cluster_version::FIRST,
                 address: member.address,
@@ -260,8 +261,8 @@ impl Reconciler {
                 txn.then.push(SERVERS.named(&member.name).put(&empty));
             }
         }
-        txn.then.extend(state.former_members.iter().map(|name| SERVERS.named(name).delete()));
-        let lowest = state.members.iter().map(Member::version).min().unwrap_or(cluster_version::FIRST);
+        txn.then.extend(state.servers.former.iter().map(|name| SERVERS.named(name).delete()));
+        let lowest = state.servers.members.iter().map(Member::version).min().unwrap_or(cluster_version::FIRST);
         // This server's record may still be that of a release that was rolled back.
         let lowest = lowest.min(supported_version());
         if lowest > state.cluster_version {
@@ -274,7 +275,7 @@ impl Reconciler {
 
     /// With an external etcd, a server of an earlier release would otherwise be forgotten while it restarts.
     fn must_remember(&self, state: &State, name: &str) -> bool {
-        self.cx.started().options.uses_external_etcd()
+        self.cx.has_external_etcd()
             && state.cluster_version < cluster_version::CLUSTER_OPTIONS
             && self.cx.nodes.get("", name).is_some()
     }
@@ -299,7 +300,7 @@ impl Reconciler {
 
     /// `error` is this server's, which a full disk can keep out of its record.
     fn problems(&self, state: &State, error: Option<&str>) -> Vec<Problem> {
-        let mut members = state.members.clone();
+        let mut members = state.servers.members.clone();
         let unsettled = state.document_or_initial().unsettled;
         for record in
             members.iter_mut().filter(|member| member.name == self.cx.name()).flat_map(|member| &mut member.record)
@@ -330,12 +331,12 @@ impl Reconciler {
             live.advance(Phase::Current);
             return Ok(Next::After(TURN_INTERVAL));
         }
-        match state.restarting.as_deref() {
+        match state.servers.restarting.as_deref() {
             Some(name) if name != self.cx.name() => {
                 live.advance(Phase::Current);
                 return Ok(Next::OnChange);
             }
-            None if state.members.len() > 1 => {
+            None if state.servers.members.len() > 1 => {
                 let lease = store.grant(RESTART_TIMEOUT).await?;
                 if !state.turns.write(store, turns::OPTIONS, self.cx.name().to_owned(), lease).await? {
                     store.revoke(lease).await?;

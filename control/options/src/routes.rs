@@ -10,7 +10,7 @@ use corten_config::cluster::{CONFIG_MAP, NAMESPACE, Source};
 use corten_config::network::NetworkDocument;
 use corten_config::{Configuration, NodeOptions};
 use corten_jobs::async_trait;
-use corten_server::{ServerContext, conflict, forbidden, unavailable, uninterrupted};
+use corten_server::{ServerContext, conflict, forbidden, require_method, require_no_path, unavailable, uninterrupted};
 use corten_store::cluster_version::CLUSTER_OPTIONS;
 use http::Method;
 use serde_json::{Value, json};
@@ -31,12 +31,8 @@ pub(crate) fn serve(options: &Arc<ClusterOptions>) {
 
 /// Returns the network options, and the addresses from which a joining machine detects NAT.
 async fn cluster_config(cx: Arc<ServerContext>, request: RouteRequest) -> Result<Response, Status> {
-    if ![Method::GET, Method::HEAD].contains(&request.method) {
-        return Err(Status::method_not_allowed());
-    }
-    if !request.path.is_empty() {
-        return Err(Status::no_such_path());
-    }
+    require_method(&request, &[Method::GET, Method::HEAD])?;
+    require_no_path(&request)?;
     let config = cx.config.current();
     let node = config.node();
     let mut document = json!(NetworkDocument::from(*config.network()));
@@ -50,14 +46,10 @@ async fn cluster_config(cx: Arc<ServerContext>, request: RouteRequest) -> Result
 }
 
 async fn handle(options: Arc<ClusterOptions>, request: RouteRequest) -> Result<Response, Status> {
-    if !request.path.is_empty() {
-        return Err(Status::no_such_path());
-    }
+    require_no_path(&request)?;
     let cx = &options.cx;
-    cx.api()?
-        .caller(request.user.clone())
-        .authorize("get", "", "configmaps", NAMESPACE, CONFIG_MAP)
-        .map_err(forbidden)?;
+    let caller = cx.api()?.caller(request.user.clone());
+    caller.authorize("get", "", "configmaps", NAMESPACE, CONFIG_MAP).map_err(forbidden)?;
     let state = match request.method {
         // Without a quorum, the options that this server knows are still of use.
         Method::GET if cx.is_disconnected() => options.observe(cx.store.snapshot()).await?,
@@ -94,7 +86,7 @@ fn require_upgrade(state: &State) -> Result<(), Status> {
     if state.cluster_version >= CLUSTER_OPTIONS {
         return Ok(());
     }
-    let old = state.members.iter().filter(|member| member.version() < CLUSTER_OPTIONS);
+    let old = state.servers.members.iter().filter(|member| member.version() < CLUSTER_OPTIONS);
     let names: Vec<&str> = old.map(|member| member.name.as_str()).collect();
     let message = match names.is_empty() {
         true => "the cluster is still starting: try again".to_owned(),
@@ -119,9 +111,10 @@ fn report(cx: &ServerContext, state: &State) -> Report {
         revision: state.revision,
         options: config.as_ref().unwrap_or(&current).describe(),
         servers: state
+            .servers
             .members
             .iter()
-            .map(|member| agreement::progress(member, state.revision, state.restarting.as_deref()))
+            .map(|member| agreement::progress(member, state.revision, state.servers.restarting.as_deref()))
             .collect(),
     }
 }

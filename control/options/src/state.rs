@@ -16,7 +16,7 @@ use corten_client::Api;
 use corten_config::cluster::{self, CONFIG_MAP, CheckChange, Document, NAMESPACE, OPTION_LABEL, Source};
 use corten_config::{Configuration, Options};
 use corten_server::turns::Turns;
-use corten_server::{Member, Membership, SECRETS_PREFIX, ServerContext, object, unavailable};
+use corten_server::{Membership, SECRETS_PREFIX, ServerContext, object, unavailable};
 use corten_store::{Snapshot, cluster_version};
 use kube::api::{DeleteParams, PostParams};
 
@@ -50,10 +50,7 @@ pub(crate) struct State {
     pub(crate) document: Option<Document>,
     /// The revision of `document`.
     pub(crate) revision: u64,
-    pub(crate) members: Vec<Member>,
-    /// The names in records that belong to no member.
-    pub(crate) former_members: Vec<String>,
-    pub(crate) restarting: Option<String>,
+    pub(crate) servers: Membership,
     pub(crate) turns: Turns,
 }
 
@@ -70,7 +67,7 @@ impl State {
         let mut values: BTreeMap<String, Value> =
             effective.filter_map(|(name, resolved)| Some((name.clone(), resolved.value.clone().ok()?))).collect();
         values.extend(config.network().ranges.options().map(|(name, text)| (name.to_owned(), Value::Text(text))));
-        let differing = agreement::differing(&self.members, &document.unsettled);
+        let differing = agreement::differing(&self.servers.members, &document.unsettled);
         document.settle(&values, &differing, changes, &config.node().name);
         document
     }
@@ -89,8 +86,8 @@ impl ClusterOptions {
         let document = object.as_ref().map(|object| parse(object, &snapshot));
         let revision = snapshot.get(object_key().as_bytes()).map_or(0, |entry| entry.mod_revision);
         let (cluster_version, turns) = (cluster_version::of(&snapshot), Turns::read(&snapshot));
-        let Membership { members, former: former_members, restarting } = self.cx.membership(snapshot).await?;
-        Ok(State { cluster_version, object, document, revision, members, former_members, restarting, turns })
+        let servers = self.cx.membership(snapshot).await?;
+        Ok(State { cluster_version, object, document, revision, servers, turns })
     }
 
     /// Fails if no server could run with `new`.

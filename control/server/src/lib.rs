@@ -20,4 +20,4 @@ pub use members::{Member, Membership};
 pub use objects::{NODES_PREFIX, SECRETS_PREFIX, object, objects};
 pub use peers::Peers;
 pub use record::{Fingerprint, SERVERS, ServerRecord};
-pub use responses::{conflict, forbidden, unavailable, uninterrupted};
+pub use responses::{conflict, forbidden, require_method, require_no_path, unavailable, uninterrupted};

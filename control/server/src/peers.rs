@@ -16,9 +16,10 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
+use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::dialer::Dialer;
+use crate::dialer::connect_tls;
 use crate::record;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +40,7 @@ struct Address {
 /// Sends requests to the other servers.
 pub struct Peers {
     store: Store,
-    dialer: Dialer,
+    tls: TlsConnector,
     api_port: u16,
 }
 
@@ -49,7 +50,7 @@ impl Peers {
 
     /// Creates the client of a server with this API port, which is that of all servers.
     pub fn new(store: &Store, pki: &Pki, api_port: u16) -> anyhow::Result<Self> {
-        Ok(Self { store: store.clone(), dialer: Dialer::new(pki.kubelet_client_tls()?), api_port })
+        Ok(Self { store: store.clone(), tls: pki.kubelet_client_tls()?.into(), api_port })
     }
 
     /// Returns the servers that have a record, each with whether it is alive.
@@ -84,7 +85,7 @@ impl Peers {
 
     #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     async fn exchange(&self, address: SocketAddr, mut request: Request<Incoming>) -> io::Result<Response<Incoming>> {
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, self.dialer.connect(address)).await??;
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect_tls(&self.tls, address)).await??;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use corten_admin_api::routes::{SNAPSHOT, SNAPSHOT_SCHEDULE};
 use corten_api::status::Status;
 use corten_apiserver::{Response, RouteRequest};
-use corten_server::{forbidden, unavailable};
+use corten_server::{forbidden, require_method, require_no_path, unavailable};
+use http::Method;
 use http::header::{CONTENT_TYPE, WARNING};
 use http_body_util::{BodyExt, StreamBody};
 use tokio::runtime::Handle;
@@ -34,9 +35,7 @@ pub(crate) fn serve(snapshots: &Arc<Snapshots>) {
 /// Serves the schedule's status, and the list of its files.
 async fn describe(state: Arc<Limited>, request: RouteRequest) -> Result<Response, Status> {
     let (snapshots, listings) = Limited::clone(&state);
-    if request.method != http::Method::GET && request.method != http::Method::HEAD {
-        return Err(Status::method_not_allowed());
-    }
+    require_method(&request, &[Method::GET, Method::HEAD])?;
     let document = match &request.path[..] {
         [] => serde_json::json!(*snapshots.status.borrow()),
         [name] if name == "files" => {
@@ -57,12 +56,8 @@ async fn download(state: Arc<Limited>, request: RouteRequest) -> Result<Response
     let (snapshots, downloads) = Limited::clone(&state);
     let denied = |status: Status| forbidden(format!("a snapshot contains the cluster's keys: {}", status.message));
     snapshots.cx.require_administrator(&request.user, "download one").map_err(denied)?;
-    if !request.path.is_empty() {
-        return Err(Status::no_such_path());
-    }
-    if request.method != http::Method::GET {
-        return Err(Status::method_not_allowed());
-    }
+    require_no_path(&request)?;
+    require_method(&request, &[Method::GET])?;
     let busy = |_| Status::failure(429, "TooManyRequests", "other snapshots are being downloaded: try again later");
     let permit = downloads.try_acquire_owned().map_err(busy)?;
     let (backup, is_current) = snapshots.take().await.map_err(unavailable)?;

@@ -136,7 +136,7 @@ impl<'a> Planner<'a> {
         };
         let is_target =
             |it: &Value| it.text("group").is_empty() && it["kind"] == kind && it.text_or("name", &key.name) == key.name;
-        let mut grants = self.inputs.all(Kind::ReferenceGrant).filter(|grant| grant.namespace() == key.namespace);
+        let mut grants = self.inputs.in_namespace(Kind::ReferenceGrant, &key.namespace);
         key.namespace == from.namespace()
             || grants.any(|it| it.spec.list("from").iter().any(is_source) && it.spec.list("to").iter().any(is_target))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use corten_admin_api::reboots::Request;
 use corten_api::status::Status;
 use corten_apiserver::{Response, RouteRequest};
-use corten_server::conflict;
+use corten_server::{conflict, require_no_path};
 use http::Method;
 
 use crate::access::Maintenance;
@@ -15,9 +15,7 @@ use crate::plan::reboots::Series;
 const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
 
 pub(crate) async fn handle(maintenance: Arc<Maintenance>, request: RouteRequest) -> Result<Response, Status> {
-    if !request.path.is_empty() {
-        return Err(Status::no_such_path());
-    }
+    require_no_path(&request)?;
     if request.method != Method::GET {
         maintenance.cx.require_administrator(&request.user, "restart nodes")?;
     }
