@@ -25,7 +25,7 @@ pub(crate) struct Core {
     profiles: Vec<Arc<Profile>>,
     pub(crate) decisions: Decisions,
     /// Index of the node at which the next search starts.
-    start: usize,
+    pub(crate) start: usize,
     /// Pods that are being bound.
     binding: StdHashMap<Key, Entry>,
     /// Pods with a preemption in progress.
@@ -91,12 +91,6 @@ pub(crate) enum Nomination {
 impl Core {
     pub(crate) fn new(profiles: Vec<Profile>, decisions: Decisions) -> Self {
         Self { profiles: profiles.into_iter().map(Arc::new).collect(), decisions, ..Self::default() }
-    }
-
-    /// Sets the node index at which the next search starts.
-    #[cfg(test)]
-    pub(crate) fn set_start_index(&mut self, start: usize) {
-        self.start = start;
     }
 
     /// The profile that serves a pod.
@@ -381,10 +375,11 @@ impl Core {
         self.cache.forget(&placement.pod);
         let freed = PodInfo { node: placement.node.to_string(), ..PodInfo::clone(&placement.pod) };
         self.notify(&ClusterEvent::PodRemoved(&freed), now);
-        if let Some(entry) = entry
+        if let Some(mut entry) = entry
             && let Some(pod) = pod.filter(|pod| pod.uid == entry.pod.uid && self.is_responsible_for(pod))
         {
-            self.queue.add_after_error(entry.with_pod(pod), now);
+            entry.pod = Arc::new(pod);
+            self.queue.add_after_error(entry, now);
         }
     }
 }

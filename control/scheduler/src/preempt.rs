@@ -98,7 +98,7 @@ fn explain(nodes: usize, unresolvable: usize, rejections: &[Rejection]) -> Strin
 
 /// Sort key that puts more important pods first.
 fn importance(pod: &PodInfo) -> impl Ord + use<> {
-    (Reverse(pod.priority), pod.start(), pod.key.clone())
+    (Reverse(pod.priority), pod.start, pod.key.clone())
 }
 
 /// Selects the fewest and least important victims on a node, or returns why preemption does not help there.
@@ -139,6 +139,6 @@ fn select_victims(cycle: &Cycle<'_>, fit_error: &FitError, slot: u32) -> Result<
 fn cost(candidate: &Candidate) -> impl Ord + use<> {
     let highest = candidate.victims.first().map_or(i32::MIN, |pod| pod.priority);
     let sum: i64 = candidate.victims.iter().map(|pod| i64::from(pod.priority) + i64::from(i32::MAX) + 1).sum();
-    let longest = candidate.victims.iter().filter(|pod| pod.priority == highest).map(|pod| pod.start()).min();
+    let longest = candidate.victims.iter().filter(|pod| pod.priority == highest).map(|pod| pod.start).min();
     (candidate.pdb_violations, highest, sum, candidate.victims.len(), Reverse(longest))
 }

@@ -61,11 +61,6 @@ pub(crate) struct Queue {
 }
 
 impl Entry {
-    /// Returns the entry with the pod's latest state.
-    pub(crate) fn with_pod(self, pod: PodInfo) -> Self {
-        Self { pod: Arc::new(pod), ..self }
-    }
-
     fn backoff_ends(&self) -> Timestamp {
         let doublings = self.attempts.saturating_sub(1).min(16);
         self.failed_at + (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF)

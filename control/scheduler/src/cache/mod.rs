@@ -30,7 +30,7 @@ pub(crate) use nominated::{DroppedNomination, Nominated};
 pub(crate) use storage::{CapacityInfo, ClaimInfo, ClassInfo, Storage, VolumeInfo};
 pub(crate) use tallies::{PodChange, Tally, TallyQuery};
 pub(crate) use terms::TermIndex;
-pub(crate) use topology::{NO_DOMAIN, Topologies, Topology};
+pub(crate) use topology::{Topologies, Topology};
 pub(crate) use workloads::Workloads;
 
 use images::Images;

@@ -13,7 +13,7 @@ use corten_api::{local_volume, replication};
 use corten_client::Key;
 use kube::ResourceExt;
 
-use crate::model::{HashMap, Labels, NodeSelector, PodInfo, Selector, hashed};
+use crate::model::{HashMap, Labels, NodeAttributes, NodeSelector, PodInfo, Selector, hashed};
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const ZONES: [&str; 4] = [
@@ -172,6 +172,11 @@ impl VolumeInfo {
             labels: Labels::from_api(volume.metadata.labels.as_ref()),
             csi: spec.csi.map(|csi| (csi.driver, csi.volume_handle)),
         }
+    }
+
+    /// Whether the volume's node affinity admits the node.
+    pub(crate) fn is_accessible_from(&self, node: &NodeAttributes) -> bool {
+        self.nodes.as_ref().is_none_or(|nodes| nodes.matches(node))
     }
 
     /// Whether the volume is unclaimed or pre-bound to the claim, and satisfies it.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::nodes::Nodes;
-use super::topology::{NO_DOMAIN, Topologies, Topology};
+use super::topology::{Topologies, Topology};
 use crate::model::{HashMap, Labels, NodeAttributes, NodeInfo, PodGroup, PodInfo, RequiredNodeAffinity, Tolerations};
 
 /// Maximum number of maintained tallies; the least recently used is evicted.
@@ -50,8 +50,8 @@ impl TallyQuery {
     /// Updates the tally for an added or removed pod. Returns whether the pod counts.
     pub(crate) fn count(&self, tally: &mut Tally, change: PodChange<'_>, namespaces: &HashMap<u64, Labels>) -> bool {
         let PodChange { pod, node, added } = change;
-        let domain = tally.topology.domain(node.slot);
-        let counts = domain != NO_DOMAIN && self.counts(pod, namespaces) && self.counts_on(&node.attrs);
+        let Some(domain) = tally.topology.domain(node.slot) else { return false };
+        let counts = self.counts(pod, namespaces) && self.counts_on(&node.attrs);
         if counts {
             tally.change(domain, Count { pods: 1, nodes: 0 }, added);
         }
@@ -60,8 +60,8 @@ impl TallyQuery {
 
     /// Updates the tally for an added or removed node and its pods.
     fn count_node(&self, tally: &mut Tally, node: &NodeInfo, added: bool, namespaces: &HashMap<u64, Labels>) {
-        let domain = tally.topology.domain(node.slot);
-        if node.exists && domain != NO_DOMAIN && self.counts_on(&node.attrs) {
+        let Some(domain) = tally.topology.domain(node.slot) else { return };
+        if node.exists && self.counts_on(&node.attrs) {
             let pods = node.pods.iter().filter(|pod| self.counts(pod, namespaces)).count();
             tally.change(domain, Count { pods: u32::try_from(pods).unwrap_or(0), nodes: 1 }, added);
         }
@@ -83,16 +83,15 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    fn change(&mut self, domain: u32, by: Count, added: bool) {
-        let count = &mut Arc::make_mut(&mut self.counts)[domain as usize];
+    fn change(&mut self, domain: usize, by: Count, added: bool) {
+        let count = &mut Arc::make_mut(&mut self.counts)[domain];
         let change = |current: u32, by: u32| if added { current + by } else { current.saturating_sub(by) };
         *count = Count { pods: change(count.pods, by.pods), nodes: change(count.nodes, by.nodes) };
     }
 
     /// Returns the pod count of the node's domain, or `None` if the node is in no domain.
     pub(crate) fn at(&self, slot: u32) -> Option<u32> {
-        let domain = self.topology.domain(slot);
-        (domain != NO_DOMAIN).then(|| self.counts[domain as usize].pods)
+        self.topology.domain(slot).map(|domain| self.counts[domain].pods)
     }
 
     /// Returns each domain that has eligible nodes, with its pod count.
@@ -103,8 +102,8 @@ impl Tally {
     /// How many domains these nodes are in.
     pub(crate) fn domains_of(&self, slots: impl Iterator<Item = u32>) -> usize {
         let mut seen = vec![false; self.counts.len()];
-        let domains = slots.map(|slot| self.topology.domain(slot)).filter(|domain| *domain != NO_DOMAIN);
-        domains.filter(|domain| !std::mem::replace(&mut seen[*domain as usize], true)).count()
+        let domains = slots.filter_map(|slot| self.topology.domain(slot));
+        domains.filter(|domain| !std::mem::replace(&mut seen[*domain], true)).count()
     }
 }
 

@@ -6,7 +6,7 @@ use super::nodes::Nodes;
 use crate::model::{HashMap, NodeAttributes};
 
 /// The domain of a node that does not have the label.
-pub(crate) const NO_DOMAIN: u32 = u32::MAX;
+const NO_DOMAIN: u32 = u32::MAX;
 
 /// The domains of one label, numbered.
 #[derive(Clone, Debug, Default)]
@@ -20,9 +20,9 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    /// Returns the domain of a node; [`NO_DOMAIN`] if it has none.
-    pub(crate) fn domain(&self, slot: u32) -> u32 {
-        self.domains.get(slot as usize).copied().unwrap_or(NO_DOMAIN)
+    /// Returns the domain of a node, if it has one.
+    pub(crate) fn domain(&self, slot: u32) -> Option<usize> {
+        self.domains.get(slot as usize).filter(|domain| **domain != NO_DOMAIN).map(|domain| *domain as usize)
     }
 
     /// Returns the highest domain number plus one.

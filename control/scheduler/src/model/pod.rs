@@ -19,8 +19,8 @@ pub(crate) struct PodInfo {
     pub(crate) namespace: u64,
     pub(crate) labels: Labels,
     pub(crate) priority: i32,
-    pub(crate) created: Timestamp,
-    pub(crate) started: Option<Timestamp>,
+    /// The start time, or the creation time if the pod has not started. It ranks preemption victims.
+    pub(crate) start: Timestamp,
     /// The assigned node; empty while the pod is pending.
     pub(crate) node: String,
     /// `status.nominatedNodeName`.
@@ -111,8 +111,9 @@ impl PodInfo {
         let (requests, non_zero_cpu, non_zero_memory) = pod_requests(pod);
         let labels = Labels::from_api(pod.metadata.labels.as_ref());
         let node = spec.node_name.clone().unwrap_or_default();
-        let conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
-        let preempted = conditions.into_iter().any(|condition| {
+        let start = status.and_then(|status| status.start_time.as_ref()).or(pod.metadata.creation_timestamp.as_ref());
+        let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
+        let preempted = conditions.any(|condition| {
             condition.type_ == "DisruptionTarget"
                 && condition.status == "True"
                 && condition.reason.as_deref() == Some("PreemptionByScheduler")
@@ -122,8 +123,7 @@ impl PodInfo {
             uid: pod.uid().unwrap_or_default(),
             namespace: hashed(pod.metadata.namespace.as_deref().unwrap_or_default()),
             priority: spec.priority.unwrap_or(0),
-            created: pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0),
-            started: status.and_then(|status| status.start_time.as_ref()).map(|time| time.0),
+            start: start.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
             nominated: status.and_then(|status| status.nominated_node_name.clone()).unwrap_or_default(),
             requests,
             non_zero_cpu,
@@ -147,11 +147,6 @@ impl PodInfo {
             && self.claims == other.claims
             && self.terms == other.terms
             && self.priority == other.priority
-    }
-
-    /// Returns the start time, or the creation time if not started. Used to rank preemption victims.
-    pub(crate) fn start(&self) -> Timestamp {
-        self.started.unwrap_or(self.created)
     }
 }
 

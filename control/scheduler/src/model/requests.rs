@@ -68,9 +68,8 @@ fn apply_pod_level_requests(pod: &Pod, spec: &PodSpec, total: &mut Resources) {
 
 /// Whether the kubelet has marked the pending resize as infeasible.
 fn is_resize_infeasible(pod: &Pod) -> bool {
-    let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions
-        .into_iter()
         .any(|condition| condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible"))
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{CycleState, Plugin};
-use crate::cache::{Cache, NO_DOMAIN, PodChange, Tally, TallyQuery, Topology};
+use crate::cache::{Cache, PodChange, Tally, TallyQuery, Topology};
 use crate::framework::{ClusterEvent, Cycle, MAX_NODE_SCORE, PreFilterResult, Rejection};
 use crate::model::{NodeInfo, PodGroup, PodInfo, Term};
 
@@ -27,16 +27,14 @@ impl ByDomain {
     }
 
     fn add(&mut self, slot: u32, amount: i64) {
-        let domain = self.topology.domain(slot);
-        if domain != NO_DOMAIN {
-            self.counts[domain as usize] += amount;
+        if let Some(domain) = self.topology.domain(slot) {
+            self.counts[domain] += amount;
         }
     }
 
     /// Returns the sum for the node's domain, or `None` if the node is in no domain.
     fn at(&self, slot: u32) -> Option<i64> {
-        let domain = self.topology.domain(slot);
-        (domain != NO_DOMAIN).then(|| self.counts[domain as usize])
+        self.topology.domain(slot).map(|domain| self.counts[domain])
     }
 
     /// Adds `weight` for each pod in a tally of the same topology.

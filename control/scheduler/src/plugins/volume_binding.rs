@@ -54,8 +54,8 @@ pub(crate) fn plan(cycle: &Cycle<'_>, state: &CycleState, node: &NodeInfo) -> Re
     let mut image_bytes = 0_u64;
     for (key, claim, volumes) in &state.volumes.unbound {
         let selected_other_node = claim.selected_node.as_ref().is_some_and(|selected| **selected != *node.attrs.name);
-        let is_accessible = |volume: &VolumeInfo| volume.nodes.as_ref().is_none_or(|nodes| nodes.matches(&node.attrs));
-        let found = volumes.iter().find(|volume| !taken.contains(&volume.name) && is_accessible(volume));
+        let found =
+            volumes.iter().find(|volume| !taken.contains(&volume.name) && volume.is_accessible_from(&node.attrs));
         if let Some(volume) = found {
             taken.insert(volume.name.clone());
             plans.push(ClaimPlan::Bind { claim: key.clone(), uid: claim.uid.clone(), volume: volume.name.clone() });
@@ -145,9 +145,7 @@ impl Plugin for VolumeBinding {
             let why = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
             return Err(Rejection::unresolvable(why));
         }
-        let is_accessible =
-            |volume: &Arc<VolumeInfo>| volume.nodes.as_ref().is_none_or(|nodes| nodes.matches(&node.attrs));
-        if !state.volumes.bound.iter().all(is_accessible) {
+        if !state.volumes.bound.iter().all(|volume| volume.is_accessible_from(&node.attrs)) {
             return Err(Rejection::unresolvable("node(s) didn't match PersistentVolume's node affinity"));
         }
         plan(cycle, state, node).map(drop)

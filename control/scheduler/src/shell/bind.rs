@@ -143,11 +143,8 @@ impl Writer {
                 let volume = self.feed.volumes.get("", &claim.volume).map(|volume| VolumeInfo::from_api(&volume));
                 // The volume informer may lag behind the claim informer. Skip the check then, because the claim may not
                 // change again.
-                let nodes = volume.and_then(|volume| volume.nodes);
                 let node = self.feed.nodes.get("", &placement.node).map(|node| NodeAttributes::from_api(&node));
-                if let Some((nodes, node)) = nodes.zip(node)
-                    && !nodes.matches(&node)
-                {
+                if volume.zip(node).is_some_and(|(volume, node)| !volume.is_accessible_from(&node)) {
                     return Err(format!("volume {} of claim {key} is not accessible from the node", claim.volume));
                 }
                 continue;

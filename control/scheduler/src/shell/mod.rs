@@ -52,10 +52,7 @@ pub fn run(client: Client, informers: Informers, config: Config, cancel: Cancell
             status_in_flight: HashMap::new(),
             writer,
         };
-        tokio::select! {
-            () = cancel.cancelled() => {}
-            () = shell.run() => {}
-        }
+        cancel.run_until_cancelled(shell.run()).await;
     }
     .boxed()
 }
@@ -125,10 +122,17 @@ impl Shell {
         let Some(step) = self.core.next(now, self.random.below(usize::MAX)) else { return false };
         let duration = self.writer.clock.since(now);
         self.metrics.observe_algorithm(duration);
-        if let Step::Reject(rejected) = &step {
-            self.metrics.observe_attempt(&rejected.scheduler, "unschedulable", duration);
+        match step {
+            Step::Bind(placement) => match self.status_in_flight.get_mut(&placement.pod.key) {
+                // An Unschedulable status must not be written after the binding.
+                Some(next) => *next = PendingWrites { status: None, bind: Some(placement) },
+                None => self.bind(placement),
+            },
+            Step::Reject(rejected) => {
+                self.metrics.observe_attempt(&rejected.scheduler, "unschedulable", duration);
+                self.reject(rejected);
+            }
         }
-        self.execute(step);
         true
     }
 
@@ -147,17 +151,6 @@ impl Shell {
             } else if let Some(update) = writer.gated_status(&self.core, &key) {
                 self.enqueue_status(key, update);
             }
-        }
-    }
-
-    fn execute(&mut self, step: Step) {
-        match step {
-            Step::Bind(placement) => match self.status_in_flight.get_mut(&placement.pod.key) {
-                // An Unschedulable status must not be written after the binding.
-                Some(next) => *next = PendingWrites { status: None, bind: Some(placement) },
-                None => self.bind(placement),
-            },
-            Step::Reject(rejected) => self.reject(rejected),
         }
     }
 

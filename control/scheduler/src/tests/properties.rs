@@ -222,8 +222,8 @@ proptest! {
             pods.values().for_each(|pod| fresh.pod(pod));
             nodes.values().for_each(|node| fresh.node(node));
             fresh.now = world.now;
-            fresh.core.set_start_index(0);
-            world.core.set_start_index(0);
+            fresh.core.start = 0;
+            world.core.start = 0;
             prop_assert_eq!(world.try_pod(spec.clone()), fresh.try_pod(spec));
         }
     }
