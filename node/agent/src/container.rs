@@ -132,7 +132,7 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
         cwd: image.resolve_working_dir(container.working_dir.as_deref().unwrap_or_default()),
         mounts: device_options.with_mounts(mounts),
         image_volumes: image.volumes.clone(),
-        devices: devices.into_iter().chain(device_options.devices).collect(),
+        devices: devices.into_iter().chain(device_options.devices()).collect(),
         resources: cgroup_settings::new_container(pod, container, volumes.node()),
         log_path,
         tty,

@@ -15,7 +15,7 @@ pub(crate) struct RunOptions {
     /// Environment variables. The pod's own take precedence.
     pub(crate) env: BTreeMap<String, String>,
     mounts: Vec<Bind>,
-    pub(crate) devices: Vec<Device>,
+    devices: Vec<DeviceNode>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +24,14 @@ struct Bind {
     source: PathBuf,
     target: PathBuf,
     read_only: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct DeviceNode {
+    source: PathBuf,
+    target: PathBuf,
+    access: String,
 }
 
 impl RunOptions {
@@ -56,7 +64,7 @@ impl RunOptions {
                     spec.permissions
                 ));
             }
-            Ok(Device { source, target, access: spec.permissions })
+            Ok(DeviceNode { source, target, access: spec.permissions })
         };
         Ok(Self {
             env: response.envs.into_iter().collect(),
@@ -82,6 +90,15 @@ impl RunOptions {
         }
         mounts.sort_by_key(|mount| mount.target.components().count());
         mounts
+    }
+
+    pub(crate) fn devices(&self) -> Vec<Device> {
+        let device = |DeviceNode { source, target, access }: &DeviceNode| Device {
+            source: source.clone(),
+            target: target.clone(),
+            access: access.clone(),
+        };
+        self.devices.iter().map(device).collect()
     }
 }
 
@@ -111,7 +128,7 @@ mod tests {
     fn allocate_responses_are_validated() {
         assert!(
             RunOptions::from_response(device("/dev/x0", "/dev/x", "rw"))
-                .is_ok_and(|options| options.devices.len() == 1)
+                .is_ok_and(|options| options.devices().len() == 1)
         );
         let env = |name: &str| ContainerAllocateResponse {
             envs: [(name.to_owned(), "1".to_owned())].into(),
