@@ -1,6 +1,7 @@
 //! The names whose revocation ends a service account token: the user who requested it, and the node of its pod.
 
 use corten_revocation::{Generation, REQUESTER_KEY, Revocations, node_user};
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::revocation::{is_component, set_generations, tokens_name};
@@ -9,13 +10,14 @@ use crate::identity::{IMPERSONATOR_KEY, Identity};
 const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 /// A private claim of a service account token.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Origin {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(alias = "requester", deserialize_with = "one_or_many")]
     requesters: Vec<String>,
     /// The generations of those names when the token was issued.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<String>")]
     generations: Vec<Generation>,
 }
 
