@@ -45,16 +45,18 @@ pub(crate) async fn create_batch(api: &Api<Pod>, pods: impl Iterator<Item = Pod>
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Creates pods with slow start: batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a
-/// hundred times. Stops without an error if the owner or the namespace is terminating.
+/// Splits work into batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a hundred times.
+pub(crate) fn slow_start<T>(mut items: &[T]) -> impl Iterator<Item = &[T]> {
+    (0..).map_while(move |round| items.split_off(..items.len().min(1 << round)).filter(|batch| !batch.is_empty()))
+}
+
+/// Creates pods with slow start. Stops without an error if the owner or the namespace is terminating.
 pub(crate) async fn create<O: Kind>(cx: &Context, owner: &O, pods: Vec<Pod>) -> Result<(), Error> {
     if pods.is_empty() || !controller_ref::is_owner_live(cx, owner).await? {
         return Ok(());
     }
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &owner.namespace().unwrap_or_default());
-    let (mut remaining, mut size) = (&*pods, 1);
-    while !remaining.is_empty() {
-        let (batch, rest) = remaining.split_at(size.min(remaining.len()));
+    for batch in slow_start(&pods) {
         let mut failure = None;
         for result in create_batch(&api, batch.iter().cloned()).await {
             match result {
@@ -72,7 +74,6 @@ pub(crate) async fn create<O: Kind>(cx: &Context, owner: &O, pods: Vec<Pod>) -> 
             cx.warning(owner, "FailedCreate", message);
             return Err(error);
         }
-        (remaining, size) = (rest, size * 2);
     }
     Ok(())
 }

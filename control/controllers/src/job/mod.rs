@@ -213,10 +213,9 @@ fn remove_finalizer_patch(pod: &Pod) -> Value {
 async fn create(cx: &Context, job: &Job, plan: &Plan) -> (usize, Option<Error>) {
     let Some(spec) = &job.spec else { return (0, None) };
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &job.namespace().unwrap_or_default());
-    // Slow start: batches of 1, 2, 4 and so on, so that a rejected template fails once rather than a hundred times.
-    let (mut remaining, mut batch) = (plan.create.as_slice(), 1);
-    while !remaining.is_empty() {
-        let (current, rest) = remaining.split_at(batch.min(remaining.len()));
+    let mut unattempted = plan.create.len();
+    for current in pod_control::slow_start(&plan.create) {
+        unattempted -= current.len();
         let new = |identity: &Identity| template::pod(job, spec, identity);
         let (mut refused, mut failure, mut is_unsure) = (0, None, false);
         for result in pod_control::create_batch(&api, current.iter().map(new)).await {
@@ -244,9 +243,8 @@ async fn create(cx: &Context, job: &Job, plan: &Plan) -> (usize, Option<Error>) 
             if !is_terminating {
                 cx.warning(job, "FailedCreate", format!("Error creating: {error}"));
             }
-            return (refused + rest.len(), (!is_terminating).then_some(error.into()));
+            return (refused + unattempted, (!is_terminating).then_some(error.into()));
         }
-        (remaining, batch) = (rest, batch * 2);
     }
     (0, None)
 }

@@ -240,9 +240,7 @@ async fn create_pods(cx: &Context, set: &StatefulSet, pods: Vec<Pod>) -> Result<
     }
     let api: Api<Pod> = Api::namespaced(cx.client.clone(), &set.namespace().unwrap_or_default());
     let name = set.name_any();
-    let (mut remaining, mut size) = (&*pods, 1);
-    while !remaining.is_empty() {
-        let (batch, rest) = remaining.split_at(size.min(remaining.len()));
+    for batch in pod_control::slow_start(&pods) {
         let mut failure = None;
         for (pod, result) in batch.iter().zip(pod_control::create_batch(&api, batch.iter().cloned()).await) {
             match result {
@@ -263,7 +261,6 @@ async fn create_pods(cx: &Context, set: &StatefulSet, pods: Vec<Pod>) -> Result<
         if let Some(error) = failure {
             return Err(error);
         }
-        (remaining, size) = (rest, size * 2);
     }
     Ok(())
 }
