@@ -40,3 +40,19 @@ pub(crate) fn generate_name(prefix: &str, random: &Random) -> String {
     let stem: String = prefix.chars().take(58).collect();
     format!("{stem}{}", random.suffix(5))
 }
+
+/// Sets a field of `metadata`, or removes it if `value` is `None`.
+pub(crate) fn set(metadata: &mut Map<String, Value>, field: &str, value: Option<Value>) {
+    match value {
+        Some(value) => metadata.insert(field.to_owned(), value),
+        None => metadata.shift_remove(field),
+    };
+}
+
+/// Appends to a list field, and creates the list if there is none.
+pub(crate) fn append(object: &mut Value, field: &str, item: Value) {
+    match &mut object[field] {
+        Value::Array(list) => list.push(item),
+        other => *other = json!([item]),
+    }
+}

@@ -31,8 +31,7 @@ pub(crate) fn check(
     };
     let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
     let is_allowed = |name: &str| {
-        let resource = Resource { group: GROUP, resource: "signers", name: name.into(), ..Resource::default() };
-        authorizer.allows(user, &Attributes::for_resource(verb, resource))
+        authorizer.allows(user, &Attributes::for_resource(verb, Resource::new(GROUP, "signers", "", name)))
     };
     let domain = signer.split('/').next().unwrap_or_default();
     if is_allowed(signer) || is_allowed(&format!("{domain}/*")) {

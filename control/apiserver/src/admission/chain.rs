@@ -23,7 +23,7 @@ use crate::storage::commit::Charges;
 /// The admission chain and what its plugins depend on.
 pub(crate) struct Admission {
     pub(super) storage: Arc<Storage>,
-    pub(super) authorizer: Arc<Authorizer>,
+    pub(crate) authorizer: Arc<Authorizer>,
     pub(super) tokens: Arc<Tokens>,
     /// The cluster CA certificate, for service account token Secrets.
     pub(super) ca_pem: String,

@@ -7,11 +7,11 @@
 
 mod certificate_signers;
 mod chain;
+mod default_class;
 mod dynamic;
 mod external_ips;
 mod guards;
 mod images;
-mod ingress_class;
 mod legacy_tokens;
 mod limit_ranger;
 mod local_volumes;
@@ -26,7 +26,6 @@ pub(crate) mod replicated_volumes;
 mod request;
 mod runtime_class;
 mod service_account;
-mod storage_class;
 mod storage_protection;
 mod tolerations;
 pub(crate) mod topology_labels;
@@ -36,8 +35,9 @@ pub use corten_admin_api::config::OptionalPlugin;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_store::Snapshot;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use crate::meta::append;
 use crate::storage;
 
 pub(crate) use chain::Admission;
@@ -55,13 +55,13 @@ static PLUGINS: &[&dyn Plugin] = &[
     &pod_security::PodSecurity,
     &priority::Priority,
     &tolerations::DefaultTolerationSeconds,
-    &storage_class::DefaultStorageClass,
+    &default_class::STORAGE,
     &storage_protection::StorageObjectInUseProtection,
     &volume_resize::PersistentVolumeClaimResize,
     &local_volumes::LocalVolumes,
     &replicated_volumes::ReplicatedVolumes,
     &runtime_class::RuntimeClass,
-    &ingress_class::DefaultIngressClass,
+    &default_class::INGRESS,
     &external_ips::DenyServiceExternalIps,
     &topology_labels::PodTopologyLabels,
     &legacy_tokens::LegacyTokens,
@@ -125,23 +125,8 @@ impl Attempt<'_> {
 
     /// Lists the objects of a kind in one or all namespaces, skipping those that cannot be decoded.
     fn all(&self, storage: &str, namespace: Option<&str>) -> Vec<Value> {
-        all(self.snapshot, storage, namespace)
+        storage::objects(self.snapshot, storage, namespace, |_| true)
     }
-
-    /// Returns the class annotated as the default. If there are several, the newest wins; ties go to the first by name.
-    fn default_class(&self, storage: &str, annotations: &[&str]) -> Option<Value> {
-        let mut classes = self.all(storage, None);
-        classes.retain(|class| annotations.iter().any(|key| class["metadata"]["annotations"][*key] == "true"));
-        let text = |class: &Value, field: &str| class["metadata"][field].as_str().unwrap_or_default().to_owned();
-        classes.sort_by_key(|class| (std::cmp::Reverse(text(class, "creationTimestamp")), text(class, "name")));
-        classes.into_iter().next()
-    }
-}
-
-/// Lists the decodable objects of a kind in one or all namespaces.
-fn all(snapshot: &Snapshot, storage: &str, namespace: Option<&str>) -> Vec<Value> {
-    let prefix = storage::prefix(storage, namespace);
-    snapshot.prefix(&prefix).filter_map(|(_, entry)| storage::decode(entry).ok()).collect()
 }
 
 fn is(names: &Names, group: &str, kind: &str) -> bool {
@@ -150,14 +135,6 @@ fn is(names: &Names, group: &str, kind: &str) -> bool {
 
 fn is_pod(names: &Names) -> bool {
     is(names, "", "Pod")
-}
-
-/// Appends to a list field, creating it if absent.
-fn append(object: &mut Value, field: &str, item: Value) {
-    match &mut object[field] {
-        Value::Array(list) => list.push(item),
-        other => *other = json!([item]),
-    }
 }
 
 /// Returns the items of a list field; empty if absent.

@@ -49,9 +49,7 @@ pub(super) fn pod_total(pod: &Value, field: &str) -> Amounts {
     }
     merge_max(&mut total, &steps);
     // Pod-level resources override the container totals.
-    for (name, value) in amounts(&spec["resources"][field]) {
-        total.insert(name, value);
-    }
+    total.extend(amounts(&spec["resources"][field]));
     total
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_base::{Backoff, Timestamp};
-use corten_store::{Compare, Op, Outcome, Txn};
+use corten_store::{Outcome, Txn};
 use futures::FutureExt;
 use http::header::{ACCEPT, USER_AGENT};
 use serde_json::{Value, json};
@@ -165,9 +165,9 @@ async fn report(storage: &Storage, remote: &Remote, condition: &Condition) -> Re
     if !is_same || !set_condition(&mut object, condition, storage.clock().now()) {
         return Ok(());
     }
-    let (value, stamp) = storage::encode(&object)?;
-    let compare = vec![Compare::ModRevision(key.clone(), entry.mod_revision)];
-    match storage.transact(Txn { compare, then: vec![Op::Put { key, value, stamp: Some(stamp), lease: 0 }] }).await? {
+    let mut txn = Txn::default();
+    storage::put_at(&mut txn, key, entry.mod_revision, &object)?;
+    match storage.transact(txn).await? {
         Outcome::Conflict { .. } => Err(Status::internal("the APIService was modified")),
         _ => Ok(()),
     }

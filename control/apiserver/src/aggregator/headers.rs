@@ -4,6 +4,7 @@ use corten_api::status::Status;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::http::request::remove_headers;
 use crate::identity::Identity;
 
 pub(crate) const USER_HEADER: &str = "X-Remote-User";
@@ -16,11 +17,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 
 /// Replaces all `X-Remote-*` headers with those of `user`.
 pub(crate) fn set_user(headers: &mut HeaderMap, user: &Identity) -> Result<(), Status> {
-    let given: Vec<HeaderName> =
-        headers.keys().filter(|name| name.as_str().starts_with("x-remote-")).cloned().collect();
-    for name in given {
-        headers.remove(name);
-    }
+    remove_headers(headers, "x-remote-");
     let mut append = |name: &str, value: &str| {
         let invalid = || Status::bad_request(format!("the user's {value:?} cannot be sent in the header {name}"));
         // The backend would trim the value, and see another user or group.

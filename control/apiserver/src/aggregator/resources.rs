@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use corten_api::meta::{APIResource, APIResourceList};
 use serde_json::{Value, json};
 
+use crate::meta;
+
 /// Returns `None` if `document` is not an APIResourceList.
 pub(super) fn convert(document: &[u8]) -> Option<Vec<Value>> {
     let list: APIResourceList = serde_json::from_slice(document).ok()?;
@@ -21,10 +23,7 @@ pub(super) fn convert(document: &[u8]) -> Option<Vec<Value>> {
             all.len() - 1
         });
         let subresource = json!({"subresource": name, "responseKind": response_kind(child), "verbs": child.verbs});
-        match &mut all[position]["subresources"] {
-            Value::Array(subresources) => subresources.push(subresource),
-            missing => *missing = json!([subresource]),
-        }
+        meta::append(&mut all[position], "subresources", subresource);
     }
     Some(all)
 }

@@ -55,6 +55,13 @@ pub(crate) const NODE_FIELD: &str = "spec.nodeName";
 /// Subresources of a Namespace, as opposed to resources within it.
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
+impl<'a> Resource<'a> {
+    /// An object or, with an empty name, a collection. The namespace is empty at the cluster scope.
+    pub(crate) fn new(group: &'a str, resource: &'a str, namespace: &'a str, name: &'a str) -> Self {
+        Self { group, resource, namespace, name: name.into(), ..Self::default() }
+    }
+}
+
 impl<'a> Attributes<'a> {
     /// Parses the attributes of a request.
     pub(crate) fn from_request(method: &Method, path: &'a str, query: &Query) -> Self {

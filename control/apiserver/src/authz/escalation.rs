@@ -108,8 +108,7 @@ impl RbacWrite<'_> {
     }
 
     fn is_allowed(&self, verb: &str, resource: &str, name: &str) -> bool {
-        let namespace = self.namespace;
-        let resource = Resource { group: GROUP, resource, namespace, name: name.into(), ..Resource::default() };
+        let resource = Resource::new(GROUP, resource, self.namespace, name);
         self.authorizer.allows(self.user, &Attributes::for_resource(verb, resource))
     }
 

@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 
 use crate::authz::{Attributes, Authorizer, Resource};
+use crate::http::request::remove_headers;
 use crate::identity::{AUTHENTICATED, Identity, account_groups, parse_account_name};
 
 const USER: HeaderName = HeaderName::from_static("impersonate-user");
@@ -40,10 +41,7 @@ pub(crate) fn impersonate(
     for header in [USER, GROUP, UID] {
         headers.remove(header);
     }
-    let extra: Vec<HeaderName> = headers.keys().filter(|name| name.as_str().starts_with(EXTRA)).cloned().collect();
-    for name in extra {
-        headers.remove(name);
-    }
+    remove_headers(headers, EXTRA);
     let mut first_denial = None;
     for &mode in modes(real, &requested) {
         let verb = format!("impersonate-on:{mode}:{}", attributes.verb);
@@ -108,40 +106,19 @@ fn check(authorizer: &Authorizer, real: &Identity, requested: &Identity, mode: O
     };
     let authorize = |resource: Resource<'_>| authorizer.check(real, &Attributes::for_resource(&verb, resource));
     let node = node_of(&requested.name).filter(|_| mode.is_some());
-    match (parse_account_name(&requested.name), node) {
-        (Some((namespace, name)), _) => {
-            authorize(Resource {
-                group,
-                resource: "serviceaccounts",
-                namespace,
-                name: name.into(),
-                ..Resource::default()
-            })?;
-        }
-        (None, Some(name)) => {
-            let name = if mode == Some(ASSOCIATED_NODE) { "*" } else { name };
-            authorize(Resource { group, resource: "nodes", name: name.into(), ..Resource::default() })?;
-        }
-        (None, None) => {
-            authorize(Resource {
-                group,
-                resource: "users",
-                name: requested.name.as_str().into(),
-                ..Resource::default()
-            })?;
-        }
-    }
+    authorize(match (parse_account_name(&requested.name), node) {
+        (Some((namespace, name)), _) => Resource::new(group, "serviceaccounts", namespace, name),
+        (None, Some(name)) => Resource::new(group, "nodes", "", if mode == Some(ASSOCIATED_NODE) { "*" } else { name }),
+        (None, None) => Resource::new(group, "users", "", &requested.name),
+    })?;
     if !requested.uid.is_empty() {
-        let name = requested.uid.as_str().into();
-        authorize(Resource { group: AUTHENTICATION, resource: "uids", name, ..Resource::default() })?;
+        authorize(Resource::new(AUTHENTICATION, "uids", "", &requested.uid))?;
     }
     for name in &requested.groups {
-        authorize(Resource { group, resource: "groups", name: name.as_str().into(), ..Resource::default() })?;
+        authorize(Resource::new(group, "groups", "", name))?;
     }
     for (key, value) in requested.extra.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value))) {
-        let name = value.as_str().into();
-        let group = AUTHENTICATION;
-        authorize(Resource { group, resource: "userextras", subresource: key, name, ..Resource::default() })?;
+        authorize(Resource { subresource: key, ..Resource::new(AUTHENTICATION, "userextras", "", value) })?;
     }
     Ok(())
 }

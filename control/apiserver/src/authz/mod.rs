@@ -73,10 +73,13 @@ impl Authorizer {
         }
         let node_reason = match Node::from_user(user) {
             None => String::new(),
-            Some(node) => match self.node_authorizer(&node).decide(attributes, &NODE_RULES) {
-                Ok(()) => return Decision { allowed: true, reason: String::new() },
-                Err(why) => why,
-            },
+            Some(node) => {
+                let authorizer = NodeAuthorizer { node: &node, pods: &self.pods, store: &self.store };
+                let Err(why) = authorizer.decide(attributes, &NODE_RULES) else {
+                    return Decision { allowed: true, reason: String::new() };
+                };
+                why
+            }
         };
         let mut decision = self.policy(|policy| policy.decide(user, attributes, explain));
         if !decision.allowed && !node_reason.is_empty() {
@@ -87,10 +90,6 @@ impl Authorizer {
                 .join("\n");
         }
         decision
-    }
-
-    fn node_authorizer<'a>(&'a self, node: &'a Node<'_>) -> NodeAuthorizer<'a> {
-        NodeAuthorizer { node, pods: &self.pods, store: &self.store }
     }
 }
 
@@ -113,11 +112,6 @@ pub(crate) fn authorize_request(
     }
 }
 
-/// Authorizes create-on-update: a PUT to an object that does not exist.
-pub(crate) fn authorize_create(authorizer: &Authorizer, user: &Identity, target: &Target) -> Result<(), Status> {
-    authorize_verb(authorizer, user, "create", target)
-}
-
 /// Authorizes a verb on the target object in addition to the one implied by the HTTP method.
 pub(crate) fn authorize_verb(
     authorizer: &Authorizer,
@@ -126,14 +120,7 @@ pub(crate) fn authorize_verb(
     target: &Target,
 ) -> Result<(), Status> {
     let names = target.kind.names();
-    let resource = Resource {
-        group: names.group,
-        resource: names.plural,
-        subresource: "",
-        namespace: target.namespace.as_deref().unwrap_or_default(),
-        name: target.name.as_deref().unwrap_or_default().into(),
-        node: None,
-    };
+    let resource = Resource::new(names.group, names.plural, target.namespace(), target.name());
     authorizer.check(user, &Attributes::for_resource(verb, resource))
 }
 

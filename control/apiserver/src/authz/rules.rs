@@ -146,8 +146,7 @@ pub(crate) fn missing(held: &[Rule], requested: &[Rule]) -> Vec<String> {
     };
     let mut lines = BTreeSet::new();
     if requested.iter().fold(0_usize, |sum, rule| sum.saturating_add(size(rule))) > MAX_ATOMIC_RULES {
-        lines.insert(format!("more than {MAX_ATOMIC_RULES} permissions"));
-        return lines.into_iter().collect();
+        return vec![format!("more than {MAX_ATOMIC_RULES} permissions")];
     }
     for rule in requested {
         // Fast path: most rules are covered whole by a single held rule.

@@ -81,7 +81,7 @@ impl Plan<'_> {
                 conditions.retain(|condition| condition["type"] != "Available");
                 conditions.insert(0, json!(local_api_service_condition(self.storage.clock().now())));
                 object["status"]["conditions"] = conditions.into();
-                self.put(key.clone(), entry.mod_revision, &object)?;
+                storage::put_at(&mut self.txn, key.clone(), entry.mod_revision, &object)?;
             }
         }
         for (name, object) in missing {
@@ -129,7 +129,7 @@ impl Plan<'_> {
         match entry {
             None => self.create(config_map_key(), "", object),
             Some(_) if is_current => Ok(()),
-            Some(entry) => self.put(config_map_key(), entry.mod_revision, &object),
+            Some(entry) => storage::put_at(&mut self.txn, config_map_key(), entry.mod_revision, &object),
         }
     }
 
@@ -137,20 +137,13 @@ impl Plan<'_> {
         let kind = self.kinds.find_kind(group, "v1", object["kind"].as_str().unwrap_or_default());
         let kind = kind.ok_or_else(|| Status::internal(format!("{} is not served", object["kind"])))?;
         match new_object(self.storage, self.snapshot, &**kind, object, Value::Null) {
-            Ok(object) => self.put(key, 0, &object),
+            Ok(object) => storage::put_at(&mut self.txn, key, 0, &object),
             // One invalid object must not keep the others from being written.
             Err(status) => {
                 tracing::warn!(error = status.message, "cannot register an APIService");
                 Ok(())
             }
         }
-    }
-
-    fn put(&mut self, key: Bytes, revision: Revision, object: &Value) -> Result<(), Status> {
-        let (value, stamp) = storage::encode(object)?;
-        self.txn.compare.push(Compare::ModRevision(key.clone(), revision));
-        self.txn.then.push(Op::Put { key, value, stamp: Some(stamp), lease: 0 });
-        Ok(())
     }
 }
 

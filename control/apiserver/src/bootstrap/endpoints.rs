@@ -68,7 +68,7 @@ pub(crate) async fn publish(pipeline: &Pipeline, servers: &[IpAddr], port: u16) 
         "metadata": metadata(json!({"endpointslice.kubernetes.io/skip-mirror": "true"})),
         "subsets": [{"addresses": addresses, "ports": ports}],
     });
-    ensure(pipeline, "Endpoints", Some("default"), "kubernetes", endpoints, true).await?;
+    ensure(pipeline, endpoints, true).await?;
     let ready = json!({"ready": true, "serving": true, "terminating": false});
     let endpoints: Vec<Value> = servers.iter().map(|ip| json!({"addresses": [ip], "conditions": ready})).collect();
     let slice = json!({
@@ -82,5 +82,5 @@ pub(crate) async fn publish(pipeline: &Pipeline, servers: &[IpAddr], port: u16) 
     if stored.is_some_and(|stored| stored["addressType"] != family.name()) {
         delete(pipeline, "EndpointSlice", Some("default"), "kubernetes").await?;
     }
-    ensure(pipeline, "EndpointSlice", Some("default"), "kubernetes", slice, true).await
+    ensure(pipeline, slice, true).await
 }

@@ -8,16 +8,18 @@ pub(crate) mod system_objects;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use corten_api::json::{name, text};
 use corten_api::status::Status;
 use corten_api::well_known::{self, INGRESS_CLASS, INGRESS_CONTROLLER};
 use corten_api::{local_volume, replication};
 use corten_kinds::{KINDS, SYSTEM_CLASSES};
+use corten_store::Txn;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::http::route::Target;
 use crate::identity::Identity;
-use crate::storage;
+use crate::storage::{self, Storage};
 use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{Pipeline, Write};
 
@@ -62,7 +64,7 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Po
     storage.store().read_barrier().await.map_err(storage::unavailable)?;
     for name in NAMESPACES {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-        ensure(pipeline, "Namespace", None, name, object, false).await?;
+        ensure(pipeline, object, false).await?;
     }
     started.mark_done(NAMESPACES_HOOK);
     for (name, value, description) in SYSTEM_CLASSES {
@@ -70,25 +72,24 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Po
             "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass",
             "metadata": {"name": name}, "value": value, "description": description,
         });
-        ensure(pipeline, "PriorityClass", None, name, class, false).await?;
+        ensure(pipeline, class, false).await?;
     }
-    ensure(pipeline, "StorageClass", None, LOCAL_PATH, local_path(), false).await?;
-    let images = storage_class(local_volume::CLASS, local_volume::DRIVER);
-    ensure(pipeline, "StorageClass", None, local_volume::CLASS, images, false).await?;
+    ensure(pipeline, local_path(), false).await?;
+    ensure(pipeline, storage_class(local_volume::CLASS, local_volume::DRIVER), false).await?;
     let mut replicated = storage_class(replication::CLASS, local_volume::DRIVER);
     replicated["parameters"] = json!({replication::REPLICAS_PARAMETER: "2"});
-    ensure(pipeline, "StorageClass", None, replication::CLASS, replicated, false).await?;
+    ensure(pipeline, replicated, false).await?;
     let class = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
         "metadata": {"name": INGRESS_CLASS}, "spec": {"controller": INGRESS_CONTROLLER},
     });
-    ensure(pipeline, "IngressClass", None, INGRESS_CLASS, class, false).await?;
+    ensure(pipeline, class, false).await?;
     rbac::reconcile(storage).await?;
     started.mark_done(RBAC_HOOK);
     system_objects::ensure(storage, addresses).await?;
     if addresses.second_service_range.is_some() {
         // The cluster may have been created without the second range.
-        ensure(pipeline, "ServiceCIDR", None, "kubernetes", system_objects::service_range(addresses), true).await?;
+        ensure(pipeline, system_objects::service_range(addresses), true).await?;
     }
     let address = first_address(addresses.service_range).to_string();
     let service = json!({
@@ -99,13 +100,13 @@ pub(crate) async fn run(pipeline: &Pipeline, addresses: &Addresses, started: &Po
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": addresses.server.port()}],
         },
     });
-    ensure(pipeline, "Service", Some("default"), "kubernetes", service, true).await?;
+    ensure(pipeline, service, true).await?;
     if !storage.store().is_shared() {
         endpoints::publish(pipeline, &[addresses.server.ip()], addresses.server.port()).await?;
     }
     started.mark_done(SERVICE_HOOK);
     let Some(address) = addresses.dns else { return Ok(()) };
-    ensure(pipeline, "Service", Some("kube-system"), "kube-dns", dns_service(address), false).await
+    ensure(pipeline, dns_service(address), false).await
 }
 
 /// The default StorageClass, whose volumes are directories.
@@ -142,15 +143,8 @@ fn dns_service(address: Ipv4Addr) -> Value {
     })
 }
 
-async fn ensure(
-    pipeline: &Pipeline,
-    kind: &str,
-    namespace: Option<&str>,
-    name: &str,
-    object: Value,
-    overwrite: bool,
-) -> Result<(), Status> {
-    let target = target(kind, namespace, name)?;
+async fn ensure(pipeline: &Pipeline, object: Value, overwrite: bool) -> Result<(), Status> {
+    let target = target(text(&object["kind"]), object["metadata"]["namespace"].as_str(), name(&object))?;
     let writer = FieldManager::server();
     let admin = Identity::admin();
     let write = Write::new(&admin, &target, Tracking::Update(&writer));
@@ -173,7 +167,7 @@ async fn ensure(
         }
     }
     // Skip existing objects, which may no longer pass validation: their service range may be terminating, for example.
-    if pipeline.storage().snapshot().get(&storage::key(target.kind.storage(), namespace, name)).is_some() {
+    if pipeline.storage().get_bytes(&target).is_ok() {
         return Ok(());
     }
     match pipeline.create(&write, object).await {
@@ -200,4 +194,19 @@ fn target(kind: &str, namespace: Option<&str>, name: &str) -> Result<Target, Sta
 /// The first address of the service range: that of the `kubernetes` service.
 fn first_address((network, _): (Ipv4Addr, u8)) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(network) + 1)
+}
+
+/// Commits the writes that `plan` returns, and plans again after a conflict. `action` names the work in the error.
+async fn commit_plan(
+    storage: &Storage,
+    action: &str,
+    plan: &(dyn Fn() -> Result<Txn, Status> + Sync),
+) -> Result<(), Status> {
+    const ATTEMPTS: u32 = 8;
+    for _ in 0..ATTEMPTS {
+        if storage.transact_independent(plan()?).await? {
+            return Ok(());
+        }
+    }
+    Err(Status::internal(format!("cannot {action}: too many write conflicts")))
 }

@@ -3,9 +3,8 @@
 //! As upstream: missing objects are created. Existing ones gain missing rules and subjects and keep added ones, unless
 //! their annotation `rbac.authorization.kubernetes.io/autoupdate` is `false`.
 
-use bytes::Bytes;
 use corten_api::status::Status;
-use corten_store::{Compare, Op, Snapshot, Txn};
+use corten_store::{Snapshot, Txn};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -16,36 +15,24 @@ use crate::storage::{self, Storage};
 
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const VERSION: &str = "rbac.authorization.k8s.io/v1";
-/// Maximum attempts when the transaction conflicts with another writer.
-const ATTEMPTS: u32 = 8;
 
 /// Writes all missing policy, if there is any.
 pub(crate) async fn reconcile(storage: &Storage) -> Result<(), Status> {
     let presets = presets();
-    for _ in 0..ATTEMPTS {
-        let txn = plan(storage, &storage.snapshot(), &presets)?;
-        if txn.then.is_empty() {
-            return Ok(());
-        }
-        if storage.transact_independent(txn).await? {
-            return Ok(());
-        }
-    }
-    Err(Status::internal("cannot reconcile the default RBAC policy: too many write conflicts"))
+    super::commit_plan(storage, "reconcile the default RBAC policy", &|| plan(storage, &storage.snapshot(), &presets))
+        .await
 }
 
 fn plan(storage: &Storage, snapshot: &Snapshot, presets: &[Preset]) -> Result<Txn, Status> {
     let mut txn = Txn::default();
     for preset in presets {
-        let key = storage::key(preset.storage(), preset.namespace.as_deref(), &preset.name);
+        let key = storage::key(&preset.storage(), preset.namespace.as_deref(), &preset.name);
         let (revision, object) = match snapshot.get(&key) {
             None => (0, Some(new_object(storage, preset, presets))),
             Some(entry) => (entry.mod_revision, reconcile_object(storage, preset, storage::decode(entry)?)),
         };
         let Some(object) = object else { continue };
-        let (value, stamp) = storage::encode(&object)?;
-        txn.compare.push(Compare::ModRevision(key.clone(), revision));
-        txn.then.push(Op::Put { key: Bytes::clone(&key), value, stamp: Some(stamp), lease: 0 });
+        storage::put_at(&mut txn, key, revision, &object)?;
     }
     Ok(txn)
 }
@@ -121,9 +108,8 @@ fn reconcile_object(storage: &Storage, preset: &Preset, mut object: Value) -> Op
     match &preset.entry {
         Entry::Role { rules, from, .. } if from.is_empty() => {
             let existing: Vec<Rule> = Vec::deserialize(&object["rules"]).unwrap_or_default();
-            let lacking = uncovered_rules(&existing, rules);
-            if !lacking.is_empty() {
-                append(&mut object, "rules", lacking.iter().map(|rule| json!(rule)));
+            for rule in uncovered_rules(&existing, rules) {
+                meta::append(&mut object, "rules", json!(rule));
             }
         }
         Entry::Role { from, .. } => {
@@ -141,9 +127,8 @@ fn reconcile_object(storage: &Storage, preset: &Preset, mut object: Value) -> Op
                 existing.retain(|subject| *subject != withdrawn);
                 object["subjects"] = existing.clone().into();
             }
-            let missing: Vec<Value> = subjects.iter().filter(|subject| !existing.contains(subject)).cloned().collect();
-            if !missing.is_empty() {
-                append(&mut object, "subjects", missing);
+            for subject in subjects.iter().filter(|subject| !existing.contains(subject)) {
+                meta::append(&mut object, "subjects", subject.clone());
             }
         }
     }
@@ -156,12 +141,5 @@ fn insert_if_missing(metadata: &mut Value, field: &str, key: &str, value: Value)
     }
     if metadata[field].get(key).is_none() {
         metadata[field][key] = value;
-    }
-}
-
-fn append(object: &mut Value, field: &str, more: impl IntoIterator<Item = Value>) {
-    match &mut object[field] {
-        Value::Array(list) => list.extend(more),
-        other => *other = more.into_iter().collect::<Vec<_>>().into(),
     }
 }

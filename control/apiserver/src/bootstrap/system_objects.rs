@@ -6,7 +6,7 @@
 
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, KINDS, Operation, Warnings, WriteContext};
-use corten_store::{Compare, Op, Snapshot, Txn};
+use corten_store::{Snapshot, Txn};
 use serde_json::{Value, json};
 
 use super::Addresses;
@@ -18,21 +18,10 @@ use crate::storage::claims::{self, SnapshotAllocator};
 use crate::storage::{self, Storage};
 use crate::write::managed_fields;
 
-/// Maximum attempts when the transaction conflicts with another writer.
-const ATTEMPTS: u32 = 8;
-
 /// Writes missing and outdated objects, if there are any.
 pub(crate) async fn ensure(storage: &Storage, addresses: &Addresses) -> Result<(), Status> {
-    for _ in 0..ATTEMPTS {
-        let txn = plan(storage, addresses, &storage.snapshot())?;
-        if txn.then.is_empty() {
-            return Ok(());
-        }
-        if storage.transact_independent(txn).await? {
-            return Ok(());
-        }
-    }
-    Err(Status::internal("cannot write the API server's bootstrap objects: too many write conflicts"))
+    let plan = || plan(storage, addresses, &storage.snapshot());
+    super::commit_plan(storage, "write the API server's bootstrap objects", &plan).await
 }
 
 fn plan(storage: &Storage, addresses: &Addresses, snapshot: &Snapshot) -> Result<Txn, Status> {
@@ -53,9 +42,7 @@ fn plan(storage: &Storage, addresses: &Addresses, snapshot: &Snapshot) -> Result
             }
         };
         let Some(object) = object else { continue };
-        let (value, stamp) = storage::encode(&object)?;
-        txn.compare.push(Compare::ModRevision(key.clone(), revision));
-        txn.then.push(Op::Put { key, value, stamp: Some(stamp), lease: 0 });
+        storage::put_at(&mut txn, key, revision, &object)?;
     }
     claims::migrate_legacy_keys(storage, snapshot, &mut txn)?;
     Ok(txn)

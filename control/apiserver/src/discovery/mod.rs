@@ -6,7 +6,7 @@ pub(crate) mod openid;
 
 use std::net::SocketAddr;
 
-use corten_api::names::Scope;
+use corten_api::names::{Names, Scope};
 use corten_api::status::Status;
 use corten_kinds::{AnyKind, ProxyTarget, Subresource};
 use http::header::{ACCEPT, ETAG, IF_NONE_MATCH, VARY};
@@ -171,7 +171,6 @@ pub(crate) fn subresource_gvk_and_verbs(
     let names = kind.names();
     let parent = (names.group, names.version, names.kind);
     match subresource {
-        Subresource::Status => (parent, &["get", "patch", "update"]),
         Subresource::Finalize => (parent, &["update"]),
         Subresource::Scale => (("autoscaling", "v1", "Scale"), &["get", "patch", "update"]),
         Subresource::Binding => (("", "v1", "Binding"), &["create"]),
@@ -181,7 +180,7 @@ pub(crate) fn subresource_gvk_and_verbs(
         Subresource::Exec => (("", "v1", "PodExecOptions"), &["create", "get"]),
         Subresource::Attach => (("", "v1", "PodAttachOptions"), &["create", "get"]),
         Subresource::PortForward => (("", "v1", "PodPortForwardOptions"), &["create", "get"]),
-        Subresource::EphemeralContainers | Subresource::Resize | Subresource::Approval => {
+        Subresource::Status | Subresource::EphemeralContainers | Subresource::Resize | Subresource::Approval => {
             (parent, &["get", "patch", "update"])
         }
         Subresource::Proxy => {
@@ -207,12 +206,7 @@ fn resources(kinds: &Kinds, group: &str, version: &str) -> Value {
         if !kind.is_virtual() {
             resource["storageVersionHash"] = storage_version_hash(kind).into();
         }
-        if !names.short.is_empty() {
-            resource["shortNames"] = names.short.into();
-        }
-        if !names.categories.is_empty() {
-            resource["categories"] = names.categories.into();
-        }
+        add_aliases(&mut resource, names);
         list.push(resource);
         for subresource in subresources(kind) {
             let ((sub_group, sub_version, sub_kind), verbs) = subresource_gvk_and_verbs(kind, subresource);
@@ -289,11 +283,7 @@ fn aggregated_resource(kind: &dyn AnyKind) -> Value {
         "singularResource": names.singular,
         "verbs": kind.verbs(),
     });
-    for (field, values) in [("shortNames", names.short), ("categories", names.categories)] {
-        if !values.is_empty() {
-            resource[field] = values.into();
-        }
-    }
+    add_aliases(&mut resource, names);
     if !subresources.is_empty() {
         resource["subresources"] = subresources.into();
     }
@@ -325,4 +315,13 @@ pub(crate) fn paths(kinds: &Kinds, services: &[ApiService], other_paths: Vec<Str
     }
     paths.sort_unstable();
     response::plain(&json!({"paths": paths}))
+}
+
+/// Adds the short names and the categories of a resource, if it has any.
+fn add_aliases(resource: &mut Value, names: &Names) {
+    for (field, values) in [("shortNames", names.short), ("categories", names.categories)] {
+        if !values.is_empty() {
+            resource[field] = values.into();
+        }
+    }
 }

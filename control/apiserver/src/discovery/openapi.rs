@@ -9,7 +9,7 @@ use bytes::Bytes;
 use corten_api::openapi::{CustomResource, Documents, ServedResource, ServedSubresource, protobuf};
 use corten_api::status::Status;
 use corten_kinds::AnyKind;
-use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, ETAG, IF_NONE_MATCH, LOCATION, VARY};
+use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, ETAG, IF_NONE_MATCH, VARY};
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -222,16 +222,9 @@ pub(crate) async fn serve(
                     response.headers_mut().insert(CACHE_CONTROL, forever);
                     Ok(response)
                 }
-                Some(_) => redirect(&format!("/openapi/v3/{name}?hash={}", document.hash)),
+                Some(_) => response::redirect(&format!("/openapi/v3/{name}?hash={}", document.hash)),
             }
         }
         _ => Err(Status::no_such_path()),
     }
-}
-
-/// Redirects a request with a stale hash.
-fn redirect(to: &str) -> Result<Response, Status> {
-    let mut response = response::text(StatusCode::MOVED_PERMANENTLY, "");
-    response.headers_mut().insert(LOCATION, HeaderValue::from_str(to).map_err(Status::internal)?);
-    Ok(response)
 }

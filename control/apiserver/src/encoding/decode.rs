@@ -14,22 +14,6 @@ use crate::http::negotiate::MEDIA_TYPES;
 use crate::http::request::{Query, Request};
 use crate::http::warnings::Warnings;
 
-/// The `fieldValidation` parameter: how unknown and duplicate fields are handled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FieldValidation {
-    Strict,
-    Warn,
-    Ignore,
-}
-
-fn field_validation(query: &Query) -> FieldValidation {
-    match query.get("fieldValidation") {
-        Some("Strict") => FieldValidation::Strict,
-        Some("Ignore") => FieldValidation::Ignore,
-        _ => FieldValidation::Warn,
-    }
-}
-
 /// Parses a body by its content type. `names` are the default API version and kind for a protobuf body.
 pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, StrictErrors), Status> {
     let kind = request.header(CONTENT_TYPE).unwrap_or("application/json");
@@ -205,9 +189,9 @@ pub(crate) fn field_warnings(
     findings: &StrictErrors,
     strict_error: impl FnOnce(&str) -> Status,
 ) -> Result<Warnings, Status> {
-    match field_validation(query) {
-        FieldValidation::Strict if !findings.is_empty() => Err(strict_error(&findings.summary())),
-        FieldValidation::Warn => Ok(findings.messages()),
-        _ => Ok(Vec::new()),
+    match query.get("fieldValidation") {
+        Some("Strict") if !findings.is_empty() => Err(strict_error(&findings.summary())),
+        Some("Strict" | "Ignore") => Ok(Vec::new()),
+        _ => Ok(findings.messages()),
     }
 }

@@ -32,7 +32,8 @@ pub(crate) fn list(
     let (version, kind) = match format.representation {
         Representation::Table => {
             let include = request.query.get("includeObject");
-            let table = table::encode_table(clock, format, &*target.kind, items, metadata.clone(), include)?;
+            let columns = table::columns(&*target.kind);
+            let table = table::encode(clock, format, &*target.kind, items, metadata.clone(), include, &columns)?;
             return Ok(response::json(StatusCode::OK, table));
         }
         Representation::Metadata => (format!("meta.k8s.io/{}", format.version), "PartialObjectMetadataList".to_owned()),
@@ -124,10 +125,8 @@ pub(crate) fn object(
     match format.representation {
         Representation::Table => {
             let include = request.query.get("includeObject");
-            Ok(response::json(
-                code,
-                table::encode_table(clock, format, target, std::slice::from_ref(bytes), json!({}), include)?,
-            ))
+            let (objects, columns) = (std::slice::from_ref(bytes), table::columns(target));
+            Ok(response::json(code, table::encode(clock, format, target, objects, json!({}), include, &columns)?))
         }
         Representation::Metadata => {
             let mut partial = Vec::new();

@@ -10,38 +10,16 @@ use crate::encoding::encode;
 use crate::http::negotiate::ResponseFormat;
 use crate::storage::layout;
 
-/// A `Table` of stored objects, as JSON.
-pub(crate) fn encode_table(
-    clock: &Clock,
-    format: ResponseFormat,
-    kind: &dyn AnyKind,
-    objects: &[Bytes],
-    metadata: Value,
-    include: Option<&str>,
-) -> Result<Vec<u8>, Status> {
-    let columns: Vec<Value> = kind
-        .columns()
-        .iter()
-        .map(|column| {
-            json!({"name": column.title, "type": column.kind, "format": column.format, "description": column.description,
-                "priority": column.priority})
-        })
-        .collect();
-    write(clock, format, kind, objects, metadata, include, &columns.into())
+/// The column definitions of a kind's table.
+pub(crate) fn columns(kind: &dyn AnyKind) -> Value {
+    let definitions = kind.columns().iter().map(|column| {
+        json!({"name": column.title, "type": column.kind, "format": column.format, "description": column.description, "priority": column.priority})
+    });
+    definitions.collect()
 }
 
-/// Encodes a `Table` of one stored object, without column definitions.
-pub(crate) fn encode_row(
-    clock: &Clock,
-    format: ResponseFormat,
-    kind: &dyn AnyKind,
-    object: &Bytes,
-    include: Option<&str>,
-) -> Result<Vec<u8>, Status> {
-    write(clock, format, kind, std::slice::from_ref(object), json!({}), include, &Value::Null)
-}
-
-fn write(
+/// Encodes objects as a `Table`. `columns` is null in the events of a watch that follow the first.
+pub(crate) fn encode(
     clock: &Clock,
     format: ResponseFormat,
     kind: &dyn AnyKind,

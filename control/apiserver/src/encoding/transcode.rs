@@ -7,7 +7,7 @@ use corten_api::protobuf::{self, Protobuf};
 use corten_api::scan;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Collected};
 use serde::ser::Error;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
@@ -26,10 +26,7 @@ pub(crate) async fn transcode(format: OutputFormat, mut response: Response) -> R
         return response;
     }
     let (mut parts, incoming) = response.into_parts();
-    let json = match incoming.collect().await {
-        Ok(collected) => collected.to_bytes(),
-        Err(never) => match never {},
-    };
+    let Ok(json) = incoming.collect().await.map(Collected::to_bytes);
     let rewritten = match format.encoding {
         Encoding::Json => pretty(&json),
         Encoding::Yaml => yaml(&json).inspect(|_| drop(parts.headers.insert(CONTENT_TYPE, YAML))),

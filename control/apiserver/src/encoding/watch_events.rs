@@ -16,7 +16,7 @@ use corten_base::Clock;
 use corten_kinds::KindRef;
 use corten_store::{Entry, Event, Revision};
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::encoding::event_cache::RevisionCache;
@@ -156,11 +156,9 @@ impl EventWriter {
     /// Returns the attributes of an object that selectors match on.
     pub(crate) fn attributes(&self, key: &Bytes, entry: &Entry) -> Arc<ObjectAttributes> {
         let make = || Ok::<_, Infallible>(Arc::new(ObjectAttributes::parse(&entry.value)));
-        let facts = &self.cache.attributes;
-        match facts.get_or_compute(entry.mod_revision, key, KindId::new(&self.kind), |facts| facts.size(), make) {
-            Ok(facts) => facts,
-            Err(never) => match never {},
-        }
+        let (cache, kind) = (&self.cache.attributes, KindId::new(&self.kind));
+        let Ok(attributes) = cache.get_or_compute(entry.mod_revision, key, kind, |found| found.size(), make);
+        attributes
     }
 
     /// Writes an initial event.
@@ -272,19 +270,9 @@ impl EventWriter {
             Representation::Table => {
                 let (clock, include) = (&self.clock, self.include.as_deref());
                 let columns_sent = std::mem::replace(&mut self.columns_sent, true);
-                let table = if columns_sent {
-                    table::encode_row(clock, self.format, &*self.kind, object, include)
-                } else {
-                    table::encode_table(
-                        clock,
-                        self.format,
-                        &*self.kind,
-                        std::slice::from_ref(object),
-                        json!({}),
-                        include,
-                    )
-                };
-                table.map(Bytes::from)
+                let columns = if columns_sent { Value::Null } else { table::columns(&*self.kind) };
+                let objects = std::slice::from_ref(object);
+                table::encode(clock, self.format, &*self.kind, objects, json!({}), include, &columns).map(Bytes::from)
             }
         }
     }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// As upstream: a quarter of the request timeout.
@@ -78,7 +78,7 @@ impl Drop for Seat {
 impl Level {
     /// Changes the limits; queued requests stay queued.
     pub(super) fn set_limits(self: &Arc<Self>, limits: Limits) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.limits == limits {
             return;
         }
@@ -94,7 +94,7 @@ impl Level {
 
     /// Takes a free seat without waiting.
     pub(super) fn try_acquire(self: &Arc<Self>) -> Option<Seat> {
-        self.take(&mut self.state())
+        self.take(&mut self.0.lock())
     }
 
     fn take(self: &Arc<Self>, state: &mut State) -> Option<Seat> {
@@ -109,7 +109,7 @@ impl Level {
     /// Acquires a seat, queuing by flow hash if none is free.
     pub(super) async fn acquire(self: &Arc<Self>, hash: u64) -> Result<Seat, RejectReason> {
         let receiver = {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             if let Some(seat) = self.take(&mut state) {
                 return Ok(seat);
             }
@@ -127,12 +127,12 @@ impl Level {
 
     /// Returns the executing requests, queued requests and seat limit.
     pub(super) fn load(&self) -> (usize, usize, Option<usize>) {
-        let state = self.state();
+        let state = self.0.lock();
         (state.running, state.waiting, state.limits.seats)
     }
 
     fn release(self: &Arc<Self>) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.running -= 1;
         if state.waiting > 0 {
             self.dispatch(&mut state);
@@ -149,10 +149,6 @@ impl Level {
                 Err(mut seat) => seat.0 = None,
             }
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
     }
 }
 

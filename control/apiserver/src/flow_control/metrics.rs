@@ -42,7 +42,7 @@ pub(crate) fn collect(out: &mut Exposition, flows: &Flows) {
     // Several flows share a level, whose load may change in between.
     let mut limited = BTreeMap::new();
     for flow in &flows {
-        if let (running, _, Some(seats)) = flow.level_load() {
+        if let (running, _, Some(seats)) = flow.seats.load() {
             limited.entry(flow.level.as_str()).or_insert((seats, running));
         }
     }

@@ -143,11 +143,6 @@ impl Flow {
         headers.insert(FLOW_SCHEMA_UID, self.schema_uid.clone());
         headers.insert(PRIORITY_LEVEL_UID, self.level_uid.clone());
     }
-
-    /// Returns the executing requests, queued requests and seat limit of the priority level.
-    pub(crate) fn level_load(&self) -> (usize, usize, Option<usize>) {
-        self.seats.load()
-    }
 }
 
 /// Streams are exempt because they would hold a seat for hours. A watch holds one only until it starts.
@@ -294,7 +289,7 @@ mod tests {
         "#]]
         .assert_eq(&lines);
         let seats: Vec<String> =
-            flows.list().iter().map(|flow| format!("{} {:?}", flow.level, flow.level_load().2)).collect();
+            flows.list().iter().map(|flow| format!("{} {:?}", flow.level, flow.seats.load().2)).collect();
         expect_test::expect![[r#"
             exempt None
             exempt None

@@ -17,6 +17,7 @@ use crate::authz::{Attributes, Authorizer, Resource};
 use crate::http::request::{Query, Request};
 use crate::http::response::{self, Response};
 use crate::kubelet::NodeDialer;
+use crate::storage::filter::ObjectAttributes;
 use crate::storage::{self, Storage};
 
 const SERIES: [&str; 7] = ["cpu", "memory", "networkReceive", "networkTransmit", "diskRead", "diskWrite", "diskUsed"];
@@ -73,13 +74,8 @@ pub(super) async fn serve(
     // The metrics API has only nodes and pods. Routes and claims are for those who see the usage of all their pods.
     let is_usage = matches!(resource, "nodes" | "pods");
     let checked_name = name.filter(|_| is_usage);
-    let target = Resource {
-        group: GROUP,
-        resource: if is_usage { resource } else { "pods" },
-        namespace: namespace.unwrap_or_default(),
-        name: checked_name.unwrap_or_default().into(),
-        ..Resource::default()
-    };
+    let checked = if is_usage { resource } else { "pods" };
+    let target = Resource::new(GROUP, checked, namespace.unwrap_or_default(), checked_name.unwrap_or_default());
     let verb = if checked_name.is_some() { "get" } else { "list" };
     authorizer.check(&request.user, &Attributes::for_resource(verb, target))?;
 
@@ -171,24 +167,17 @@ fn grid(now: u64, since: u64, max_points: u64) -> (u64, u64, u64) {
 }
 
 fn select_nodes(storage: &Storage, name: Option<&str>, labels: &Labels) -> Result<Vec<String>, Status> {
-    #[derive(Deserialize)]
-    struct Node {
-        metadata: Metadata,
-    }
-    #[derive(Deserialize)]
-    struct Metadata {
-        name: String,
-        labels: Option<BTreeMap<String, String>>,
-    }
     let snapshot = storage.snapshot();
     if let Some(name) = name {
         let found = snapshot.get(&storage::key("minions", None, name)).map(|_| vec![name.to_owned()]);
         return found.ok_or_else(|| Status::failure(404, "NotFound", format!("nodes {name:?} not found")));
     }
     let prefix = storage::prefix("minions", None);
-    let nodes = snapshot.prefix(&prefix).filter_map(|(_, entry)| serde_json::from_slice::<Node>(&entry.value).ok());
-    let selected = nodes.filter(|node| labels.matches_optional(node.metadata.labels.as_ref()));
-    Ok(selected.map(|node| node.metadata.name).collect())
+    let selected = snapshot.prefix(&prefix).filter(|(_, entry)| {
+        let node = ObjectAttributes::parse(&entry.value);
+        labels.matches_by(|key| node.label(key))
+    });
+    Ok(selected.map(|(key, _)| String::from_utf8_lossy(&key[prefix.len()..]).into_owned()).collect())
 }
 
 /// Merges a node's series into the total. A point stays a gap only if no node has it.

@@ -101,7 +101,7 @@ impl Handlers {
         if target.subresource.is_some() {
             return Box::pin(subresources::route(self, request, &target, verb)).await;
         }
-        let (pipeline, authorizer) = (&*self.pipeline, &*self.authorizer);
+        let pipeline = &*self.pipeline;
         match verb {
             "get" => read::get(pipeline.storage(), &request, &target).await,
             "list" => {
@@ -109,10 +109,8 @@ impl Handlers {
             }
             "watch" => Box::pin(watch::watch(&self.watches, &request, target)).await,
             "create" if target.name.is_none() => Box::pin(create::create(pipeline, &request, &target)).await,
-            "update" if target.name.is_some() => {
-                Box::pin(update::update(pipeline, authorizer, &request, &target)).await
-            }
-            "patch" if target.name.is_some() => Box::pin(patch::patch(pipeline, authorizer, &request, &target)).await,
+            "update" if target.name.is_some() => Box::pin(update::update(pipeline, &request, &target)).await,
+            "patch" if target.name.is_some() => Box::pin(patch::patch(pipeline, &request, &target)).await,
             "delete" => {
                 let names = target.kind.names();
                 if names.group.is_empty()
@@ -121,7 +119,7 @@ impl Handlers {
                 {
                     request.warnings.extend(warn(node).await.into_iter().collect());
                 }
-                Box::pin(delete::delete(pipeline, authorizer, &request, &target)).await
+                Box::pin(delete::delete(pipeline, &request, &target)).await
             }
             "deletecollection" => Box::pin(delete::delete_collection(pipeline, &request, &target)).await,
             _ => Err(Status::method_not_allowed()),

@@ -1,6 +1,5 @@
 //! The routes of dashboard sign-in.
 
-use bytes::Bytes;
 use corten_api::status::Status;
 use corten_oidc::Attempt;
 use http::header::CACHE_CONTROL;
@@ -77,9 +76,7 @@ pub(crate) async fn session(
             if let Some(token) = token {
                 handlers.sessions.end(token).await?;
             }
-            let mut response = Response::new(response::full(Bytes::new()));
-            *response.status_mut() = StatusCode::NO_CONTENT;
-            Ok(response)
+            Ok(response::empty(StatusCode::NO_CONTENT))
         }
         _ => Err(Status::method_not_allowed()),
     }

@@ -163,3 +163,11 @@ fn decode(text: &str) -> String {
 pub(crate) fn decode_path(path: &str) -> String {
     percent_decode_str(path).decode_utf8_lossy().into_owned()
 }
+
+/// Removes the headers whose names start with a prefix, which is in lower case.
+pub(crate) fn remove_headers(headers: &mut HeaderMap, prefix: &str) {
+    let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with(prefix)).cloned().collect();
+    for name in names {
+        headers.remove(name);
+    }
+}

@@ -71,8 +71,7 @@ pub(crate) fn text(code: StatusCode, text: impl Into<Bytes>) -> Response {
 
 /// Creates a 304 response. It has no content type, because caches overwrite stored headers with those of a 304.
 pub(crate) fn not_modified(etag: &str) -> Response {
-    let mut response = Response::new(full(Bytes::new()));
-    *response.status_mut() = StatusCode::NOT_MODIFIED;
+    let mut response = empty(StatusCode::NOT_MODIFIED);
     if let Ok(etag) = HeaderValue::from_str(etag) {
         response.headers_mut().insert(header::ETAG, etag);
     }
@@ -92,4 +91,18 @@ pub(crate) fn status(status: &Status) -> Response {
         response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
     }
     response
+}
+
+/// A response without a body.
+pub(crate) fn empty(code: StatusCode) -> Response {
+    let mut response = Response::new(full(Bytes::new()));
+    *response.status_mut() = code;
+    response
+}
+
+/// A permanent redirect.
+pub(crate) fn redirect(to: &str) -> Result<Response, Status> {
+    let mut response = text(StatusCode::MOVED_PERMANENTLY, "");
+    response.headers_mut().insert(header::LOCATION, HeaderValue::from_str(to).map_err(Status::internal)?);
+    Ok(response)
 }

@@ -39,6 +39,11 @@ impl Target {
         Self { kind: kind.clone(), namespace, name, subresource: None, watch: false }
     }
 
+    /// The namespace; empty for cluster-scoped kinds and for all namespaces.
+    pub(crate) fn namespace(&self) -> &str {
+        self.namespace.as_deref().unwrap_or_default()
+    }
+
     /// The object's name; empty for a collection.
     pub(crate) fn name(&self) -> &str {
         self.name.as_deref().unwrap_or_default()

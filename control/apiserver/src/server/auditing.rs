@@ -43,7 +43,7 @@ impl Audited {
 impl Server {
     /// Opens the audit log, which records all later requests. A server has at most one.
     pub fn start_audit_log(&self, config: AuditConfig) -> io::Result<()> {
-        let log = AuditLog::open(config, self.handlers.pipeline.storage().clock().clone())?;
+        let log = AuditLog::open(config, self.storage().clock().clone())?;
         self.handlers.audit.set(log).map_err(|_| io::Error::other("the audit log is already open"))
     }
 
@@ -63,7 +63,7 @@ impl Server {
         request: &mut http::Request<B>,
     ) -> Option<Audited> {
         let log = self.handlers.audit.get()?;
-        let id = audit_id(request.headers(), self.handlers.pipeline.storage().random())?;
+        let id = audit_id(request.headers(), self.storage().random())?;
         request.headers_mut().insert(AUDIT_ID, id.clone());
         let path = decode_path(request.uri().path());
         let attributes = Attributes::from_request(request.method(), &path, &Query::parse(request.uri().query()));

@@ -24,7 +24,7 @@ pub(super) fn spawn(
     addresses: Addresses,
     token_uses: mpsc::Receiver<legacy_token_usage::SecretRef>,
 ) {
-    let store = server.handlers.pipeline.storage().store().clone();
+    let store = server.storage().store().clone();
     let snapshot = store.snapshot();
     server.handlers.flows.reload(&snapshot);
     let (weak, stopping) = (Arc::downgrade(server), server.stopping.clone());
@@ -75,7 +75,7 @@ async fn reconcile_flow_control(
         let snapshot = store.snapshot();
         revision = snapshot.revision();
         server.handlers.flows.reload(&snapshot);
-        if let Err(status) = system_objects::ensure(server.handlers.pipeline.storage(), &addresses).await {
+        if let Err(status) = system_objects::ensure(server.storage(), &addresses).await {
             tracing::warn!(error = status.message, "cannot restore the default flow schemas");
         }
     }

@@ -71,7 +71,7 @@ impl Server {
     }
 
     async fn instrumented(&self, mut request: Request) -> Response {
-        let storage = self.handlers.pipeline.storage();
+        let storage = self.storage();
         let remote = self.handlers.aggregator.route(&request.path);
         let route = match remote {
             Some(_) => Ok(Route::Other),
@@ -146,8 +146,7 @@ impl Server {
             Route::Resource(target) => {
                 let mut memory = None;
                 if !proxied && request.method != http::Method::GET {
-                    let stored =
-                        target.name.as_ref().and_then(|_| self.handlers.pipeline.storage().get_bytes(&target).ok());
+                    let stored = target.name.as_ref().and_then(|_| self.storage().get_bytes(&target).ok());
                     let content_type = request.header(CONTENT_TYPE).unwrap_or_default();
                     memory =
                         self.handlers.memory.reserve(content_type, &request.body, &stored.unwrap_or_default()).await?;

@@ -70,7 +70,7 @@ impl Caller {
         namespace: &str,
         name: &str,
     ) -> Result<(), String> {
-        let resource = Resource { group, resource, namespace, name: name.into(), ..Resource::default() };
+        let resource = Resource::new(group, resource, namespace, name);
         self.authorizer.check(&self.user, &Attributes::for_resource(verb, resource)).map_err(|status| status.message)
     }
 }

@@ -50,7 +50,7 @@ impl Server {
     /// loses its quorum, so that the node asks one whose copy of the store is current.
     pub fn feed_lines(&self, lines: BoxStream<'static, Bytes>, needs_quorum: bool) -> Result<Response, Status> {
         let is_stale = move |role: &Role| needs_quorum && *role == Role::Disconnected;
-        let mut role = self.handlers.pipeline.storage().store().role();
+        let mut role = self.storage().store().role();
         if is_stale(&role.borrow()) {
             return Err(storage::unavailable(StoreError::NoQuorum));
         }

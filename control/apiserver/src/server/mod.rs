@@ -258,6 +258,10 @@ impl Server {
         self.handlers.node_deletion_warning.get_or_init(|| Box::new(source));
     }
 
+    fn storage(&self) -> &Storage {
+        self.handlers.pipeline.storage()
+    }
+
     /// Ends watches and other long-running requests.
     pub fn stop(&self) {
         self.stopping.cancel();

@@ -43,11 +43,9 @@ pub(super) async fn run(server: Weak<Server>, store: Store) {
 
 /// Returns the current revision, and the names of the policies whose status is behind their spec.
 fn outdated(store: &Store) -> (Revision, Vec<String>) {
-    let (snapshot, prefix) = (store.snapshot(), storage::prefix(POLICIES, None));
-    let policies = snapshot.prefix(&prefix).filter_map(|(_, entry)| storage::decode(entry).ok());
-    let names =
-        policies.filter(is_outdated).filter_map(|policy| policy["metadata"]["name"].as_str().map(str::to_owned));
-    (snapshot.revision(), names.collect())
+    let snapshot = store.snapshot();
+    let policies = storage::objects(&snapshot, POLICIES, None, is_outdated);
+    (snapshot.revision(), policies.iter().map(|policy| corten_api::json::name(policy).to_owned()).collect())
 }
 
 fn is_outdated(policy: &Value) -> bool {

@@ -61,7 +61,7 @@ impl Server {
     }
 
     fn store(&self) -> &Store {
-        self.handlers.pipeline.storage().store()
+        self.storage().store()
     }
 }
 
@@ -148,9 +148,7 @@ async fn reconcile_endpoints(server: &Weak<Server>, store: &Store) {
                 if std::mem::replace(&mut published, servers) != published {
                     tracing::info!(servers = ?published, "the set of API servers changed");
                 }
-                if let Ok(mut changes) = store.watch(endpoints::PREFIX.into(), revision) {
-                    let _ = changes.next().await;
-                }
+                storage::changed(store, endpoints::PREFIX.into(), revision).await;
             }
             Err(status) => {
                 tracing::debug!(error = status.message, "cannot update the endpoints of the API servers");

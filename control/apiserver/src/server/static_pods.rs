@@ -4,7 +4,7 @@ use corten_api::api::core::v1::Pod;
 use corten_api::status::Status;
 use corten_api::{Typed, codec};
 use corten_base::Timestamp;
-use corten_kinds::{Cidr, Claims, KINDS, Operation, Warnings, WriteContext};
+use corten_kinds::{Cidr, Claims, Operation, Warnings, WriteContext};
 
 use crate::authz::References;
 use crate::encoding::decode;
@@ -42,8 +42,7 @@ fn read(manifest: &[u8], now: Timestamp) -> Result<(Pod, Vec<String>), Status> {
     let is_json = manifest.trim_ascii_start().starts_with(b"{");
     let parsed = if is_json { codec::json(manifest) } else { codec::yaml(manifest) };
     let (value, findings) = parsed.map_err(|error| Status::bad_request(error.to_string()))?;
-    let kind = KINDS.iter().find(|kind| kind.names().group.is_empty() && kind.names().kind == "Pod");
-    let kind = kind.ok_or_else(Status::no_such_path)?;
+    let kind = corten_kinds::builtin("", "Pod").ok_or_else(Status::no_such_path)?;
     let lenient = Query::parse(Some("fieldValidation=Warn"));
     let (mut object, mut all_warnings) = decode::conform(&lenient, kind.names(), value, findings)?;
     decode::omit_empty(&**kind, &mut object);

@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use corten_api::json::{condition, is_terminating};
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use corten_kinds::{Cidr, Claims};
@@ -123,12 +124,7 @@ impl Claims for SnapshotAllocator<'_> {
     }
 
     fn service_ranges(&self) -> Vec<Cidr> {
-        let prefix = storage::prefix("servicecidrs", None);
-        let all = self.snapshot.prefix(&prefix);
-        all.filter_map(|(_, entry)| storage::decode(entry).ok())
-            .filter(is_ready)
-            .flat_map(|cidr| ranges(&cidr))
-            .collect()
+        storage::objects(self.snapshot, "servicecidrs", None, is_ready).iter().flat_map(ranges).collect()
     }
 
     fn service_families(&self) -> &[&'static str] {
@@ -137,12 +133,7 @@ impl Claims for SnapshotAllocator<'_> {
 }
 
 fn is_ready(cidr: &Value) -> bool {
-    let conditions = cidr["status"]["conditions"].as_array();
-    cidr["metadata"]["deletionTimestamp"].is_null()
-        && conditions
-            .into_iter()
-            .flatten()
-            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    !is_terminating(cidr) && condition(cidr, "Ready").is_some()
 }
 
 fn ranges(cidr: &Value) -> Vec<Cidr> {

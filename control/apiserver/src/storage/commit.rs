@@ -9,7 +9,7 @@ use corten_kinds::AnyKind;
 use corten_store::{Compare, Entry, Op, Outcome, Revision, Snapshot, Store, Txn};
 use serde_json::Value;
 
-use super::{Storage, check_size, claims, encode, unavailable};
+use super::{Storage, check_size, claims, encode, put_at, unavailable};
 
 /// A write of one object.
 pub(crate) struct Commit<'a> {
@@ -78,10 +78,8 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
     let Commit { kind, key, old, new, time_to_live, charges, definition } = commit;
     let held = |object: Option<&Value>| object.map_or_else(BTreeSet::new, |o| kind.claims(o).into_iter().collect());
     let (before, after): (BTreeSet<String>, BTreeSet<String>) = (held(old.map(|(value, _)| value)), held(new));
-    let mut txn = Txn {
-        compare: vec![Compare::ModRevision(key.clone(), old.map_or(0, |(_, revision)| revision))],
-        then: Vec::new(),
-    };
+    let expected = old.map_or(0, |(_, revision)| revision);
+    let mut txn = Txn { compare: vec![Compare::ModRevision(key.clone(), expected)], then: Vec::new() };
     match new {
         Some(object) => {
             let (value, stamp) = encode(object)?;
@@ -106,9 +104,7 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
         }
     }
     for charge in &charges.list {
-        let (value, stamp) = encode(&charge.quota)?;
-        txn.compare.push(Compare::ModRevision(charge.key.clone(), charge.revision));
-        txn.then.push(Op::Put { key: charge.key.clone(), value, stamp: Some(stamp), lease: 0 });
+        put_at(&mut txn, charge.key.clone(), charge.revision, &charge.quota)?;
     }
     if let Some(Fence { key, revision, moves }) = &charges.fence {
         txn.compare.push(Compare::ModRevision(key.clone(), *revision));
@@ -117,7 +113,7 @@ pub(crate) async fn commit(storage: &Storage, commit: Commit<'_>) -> Result<Comm
         }
     }
     txn.compare.extend(definition.clone().map(|(key, revision)| Compare::ModRevision(key, revision)));
-    let expected = old.map_or(0, |(_, revision)| revision);
+
     match storage.transact(txn).await? {
         Outcome::Committed { revision, puts } => {
             Ok(CommitResult::Done(puts.into_iter().next().filter(|_| new.is_some()), revision))

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use corten_api::Typed;
 use corten_api::status::Status;
 use corten_base::{Clock, Random};
-use corten_store::{Entry, Outcome, Revision, Snapshot, Store, StoreError, Txn};
+use corten_store::{Compare, Entry, Op, Outcome, Revision, Snapshot, Store, StoreError, Txn};
 use serde_json::{Map, Value};
 
 use crate::http::route::Target;
@@ -90,9 +90,13 @@ impl Storage {
 
     /// Returns the stored bytes of an object, or 404.
     pub(crate) fn get_bytes(&self, target: &Target) -> Result<Bytes, Status> {
-        let snapshot = self.snapshot();
-        let entry = snapshot.get(&key(target.kind.storage(), target.namespace.as_deref(), target.name()));
-        entry.map(|entry| entry.value.clone()).ok_or_else(|| Status::not_found(target.kind.names(), target.name()))
+        self.entry(target).map(|entry| entry.value)
+    }
+
+    /// Returns the store's entry of an object.
+    pub(crate) fn entry(&self, target: &Target) -> Result<Entry, Status> {
+        let key = key(target.kind.storage(), target.namespace.as_deref(), target.name());
+        self.snapshot().get(&key).cloned().ok_or_else(|| Status::not_found(target.kind.names(), target.name()))
     }
 
     /// Returns a decoded object, or 404.
@@ -142,10 +146,7 @@ pub(crate) fn key(storage: &str, namespace: Option<&str>, name: &str) -> Bytes {
 
 /// Returns the key prefix of a kind, in one namespace or in all.
 pub(crate) fn prefix(storage: &str, namespace: Option<&str>) -> Bytes {
-    match namespace {
-        Some(namespace) => Bytes::from(format!("/registry/{storage}/{namespace}/")),
-        None => Bytes::from(format!("/registry/{storage}/")),
-    }
+    key(storage, namespace, "")
 }
 
 /// Canonical JSON of an object, and where the store is to stamp the digits of its resourceVersion.
@@ -259,6 +260,25 @@ pub(crate) fn unavailable(error: StoreError) -> Status {
     let mut status = Status::failure(503, "ServiceUnavailable", message);
     status.details = Some(Value::Object(Map::new()));
     status
+}
+
+/// Decodes the objects of a resource, and skips those that are damaged.
+pub(crate) fn objects(
+    snapshot: &Snapshot,
+    storage: &str,
+    namespace: Option<&str>,
+    matches: impl Fn(&Value) -> bool,
+) -> Vec<Value> {
+    let prefix = prefix(storage, namespace);
+    snapshot.prefix(&prefix).filter_map(|(_, entry)| decode(entry).ok()).filter(matches).collect()
+}
+
+/// Adds the write of an object to a transaction, on the condition that its key is at `revision` (0 if it is absent).
+pub(crate) fn put_at(txn: &mut Txn, key: Bytes, revision: Revision, object: &Value) -> Result<(), Status> {
+    let (value, stamp) = encode(object)?;
+    txn.compare.push(Compare::ModRevision(key.clone(), revision));
+    txn.then.push(Op::Put { key, value, stamp: Some(stamp), lease: 0 });
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use corten_store::Entry;
 use serde_json::Value;
 
 use super::prepare::Stored;
-use super::{Intent, MAX_ATTEMPTS, Outcome, Pipeline, Write};
+use super::{Intent, MAX_ATTEMPTS, Outcome, Pipeline, Write, Written};
 use crate::admission::{AdmissionRequest, quota};
 use crate::storage::commit::{self, Commit, CommitResult};
 use crate::storage::{self};
@@ -35,7 +35,9 @@ impl Pipeline {
         let key = storage::key(request.kind.storage(), request.namespace, request.name);
         let entry = stored.map(|stored| &stored.entry);
         match (&change, entry) {
-            (Change::None, Some(entry)) => return Ok(Outcome::Done { object: entry.value.clone(), removed: false }),
+            (Change::None, Some(entry)) => {
+                return Ok(Outcome::Done(Written { object: entry.value.clone(), removed: false }));
+            }
             (Change::RemoveUnreadable, Some(entry)) => {
                 return self.remove_unreadable(request, intent, &key, entry).await;
             }
@@ -89,7 +91,7 @@ impl Pipeline {
                     drop(quota_lock);
                     self.storage.entry_to_request_version(kind, &mut written).await?;
                     record.committed(revision, Some(&written.value));
-                    return Ok(Outcome::Done { object: written.value, removed: false });
+                    return Ok(Outcome::Done(Written { object: written.value, removed: false }));
                 }
                 CommitResult::Done(None, revision) => {
                     record.committed(revision, None);
@@ -98,7 +100,7 @@ impl Pipeline {
                         Change::Remove(Some(object)) => storage::encode_at_revision(object, revision)?,
                         _ => storage::restamped(entry, revision),
                     };
-                    return Ok(Outcome::Done { object, removed: true });
+                    return Ok(Outcome::Done(Written { object, removed: true }));
                 }
                 CommitResult::ObjectConflict => return conflict(request, intent),
                 CommitResult::DefinitionConflict => {
@@ -129,7 +131,7 @@ impl Pipeline {
         }
         // Its usage is unknown, so the quotas are recounted.
         quota::recount_all(&self.storage, request.namespace).await;
-        Ok(Outcome::Done { object: entry.value.clone(), removed: true })
+        Ok(Outcome::Done(Written { object: entry.value.clone(), removed: true }))
     }
 }
 
@@ -164,7 +166,7 @@ fn dry_run(change: &Change, entry: Option<&Entry>) -> Result<Outcome, Status> {
         (Change::Put(object), None) => storage::encode_unversioned(object)?,
         (_, entry) => entry.map(|entry| entry.value.clone()).unwrap_or_default(),
     };
-    Ok(Outcome::Done { object, removed: !matches!(change, Change::Put(_)) })
+    Ok(Outcome::Done(Written { object, removed: !matches!(change, Change::Put(_)) }))
 }
 
 /// Returns the error for a cluster IP or node port that is already allocated.

@@ -30,7 +30,7 @@ pub(crate) struct DeleteOptions {
 }
 
 /// Checks the UID and resourceVersion preconditions.
-pub(super) fn check_preconditions(
+pub(crate) fn check_preconditions(
     options: &DeleteOptions,
     object: &Value,
     kind: &dyn AnyKind,
@@ -70,11 +70,11 @@ pub(super) fn mark_for_deletion(
     }
     let metadata = meta::metadata(&mut new);
     if !was_marked || shortens {
-        let from = if was_marked { None } else { Some(now) };
-        let ends = from.map_or_else(
-            || shortened(&old["metadata"], before.unwrap_or(0), grace),
-            |now| meta::time(now + std::time::Duration::from_secs(grace.unsigned_abs())),
-        );
+        let ends = if was_marked {
+            shortened(&old["metadata"], before.unwrap_or(0), grace)
+        } else {
+            meta::time(now + std::time::Duration::from_secs(grace.unsigned_abs()))
+        };
         metadata.insert("deletionTimestamp".to_owned(), ends);
         metadata.insert("deletionGracePeriodSeconds".to_owned(), grace.into());
         if metadata.contains_key("generation") && !was_marked {
@@ -86,16 +86,11 @@ pub(super) fn mark_for_deletion(
     let is_decided = finalizers.iter().any(|finalizer| finalizer == ORPHAN || finalizer == FOREGROUND);
     let by_default = (kind.orphans_dependents() && !is_decided).then_some("Orphan");
     match options.propagation.as_deref().or(by_default) {
-        Some("Orphan") => {
-            finalizers.retain(|finalizer| finalizer != FOREGROUND);
-            if !finalizers.iter().any(|finalizer| finalizer == ORPHAN) {
-                finalizers.push(ORPHAN.into());
-            }
-        }
-        Some("Foreground") => {
-            finalizers.retain(|finalizer| finalizer != ORPHAN);
-            if !finalizers.iter().any(|finalizer| finalizer == FOREGROUND) {
-                finalizers.push(FOREGROUND.into());
+        Some(policy @ ("Orphan" | "Foreground")) => {
+            let (wanted, other) = if policy == "Orphan" { (ORPHAN, FOREGROUND) } else { (FOREGROUND, ORPHAN) };
+            finalizers.retain(|finalizer| finalizer != other);
+            if !finalizers.iter().any(|finalizer| finalizer == wanted) {
+                finalizers.push(wanted.into());
             }
         }
         Some("Background") => finalizers.retain(|finalizer| finalizer != ORPHAN && finalizer != FOREGROUND),

@@ -48,7 +48,7 @@ pub(super) fn for_create(
 pub(super) fn for_update(target: &Target, old: &Value, new: &mut Value) -> Result<(), Status> {
     let kind = &*target.kind;
     let names = kind.names();
-    let name = target.name.as_deref().unwrap_or_default();
+    let name = target.name();
     new["apiVersion"] = kind.stored().api_version().into();
     new["kind"] = kind.stored().kind.into();
     check_identity(target, new)?;
@@ -65,10 +65,7 @@ pub(super) fn for_update(target: &Target, old: &Value, new: &mut Value) -> Resul
         return Err(Status::conflict(names, name, &why));
     }
     for field in meta::SERVER_OWNED {
-        match before.get(field) {
-            Some(value) => drop(metadata.insert(field.to_owned(), value.clone())),
-            None => drop(metadata.shift_remove(field)),
-        }
+        meta::set(metadata, field, before.get(field).cloned());
     }
     metadata.shift_remove("selfLink");
     Ok(())
@@ -84,7 +81,7 @@ pub(super) fn mutated_name(target: &Target, object: &Value) -> Result<String, St
 
 /// Rejects an object whose name or namespace differs from the request path.
 pub(crate) fn check_identity(target: &Target, object: &Value) -> Result<(), Status> {
-    let name = target.name.as_deref().unwrap_or_default();
+    let name = target.name();
     let metadata = &object["metadata"];
     match metadata["name"].as_str().unwrap_or_default() {
         "" => {

@@ -47,7 +47,7 @@ use crate::storage::claims::SnapshotAllocator;
 use crate::storage::{self, Storage};
 
 use commit::Change;
-pub(crate) use deletion::DeleteOptions;
+pub(crate) use deletion::{DeleteOptions, check_preconditions};
 use managed_fields::{FieldManager, Tracking};
 pub(crate) use metadata::check_identity;
 use prepare::{Prepared, Stored};
@@ -142,10 +142,7 @@ enum Intent<'a> {
 
 /// The result of one attempt.
 enum Outcome {
-    Done {
-        object: Bytes,
-        removed: bool,
-    },
+    Done(Written),
     /// Lost a race. The client gets this status if no attempt is left.
     Conflict(Status),
 }
@@ -232,9 +229,14 @@ impl Pipeline {
                 attempts += 1;
                 let warnings = corten_kinds::Warnings::default();
                 let result = match self.attempt(write, intent, &warnings).await {
-                    Ok(Outcome::Done { object, removed }) => {
-                        tracing::debug!(attempts, removed, dry_run = write.dry_run, "write completed");
-                        Ok(Written { object, removed })
+                    Ok(Outcome::Done(written)) => {
+                        tracing::debug!(
+                            attempts,
+                            removed = written.removed,
+                            dry_run = write.dry_run,
+                            "write completed"
+                        );
+                        Ok(written)
                     }
                     Ok(Outcome::Conflict(_)) if attempts < MAX_ATTEMPTS => {
                         tracing::debug!(attempts, "write conflicted; retrying");

@@ -8,7 +8,6 @@ use super::managed_fields::{self, Tracking};
 use super::{Intent, UpdateFn, Write, metadata};
 use crate::admission;
 use crate::encoding::decode;
-use crate::http::route::Target;
 use crate::storage::{self, Storage, layout};
 
 /// The input of the later stages.
@@ -50,7 +49,7 @@ pub(super) async fn prepare(
         Intent::Create(object) => create(storage, write, object.clone()),
         Intent::Update(compute) | Intent::Internal(compute) => update(storage, write, compute, warnings).await,
         Intent::Delete(_) | Intent::InternalDelete(_) => {
-            let mut entry = read(storage, write.target)?;
+            let mut entry = storage.entry(write.target)?;
             let converted = storage.entry_to_request_version(&*write.target.kind, &mut entry).await;
             let object = converted.and_then(|()| storage::decode(&entry));
             let stored = Some(Stored { entry, object, is_outdated: false });
@@ -63,11 +62,6 @@ pub(super) async fn prepare(
             })
         }
     }
-}
-
-fn read(storage: &Storage, target: &Target) -> Result<Entry, Status> {
-    let key = storage::key(target.kind.storage(), target.namespace.as_deref(), target.name());
-    storage.snapshot().get(&key).cloned().ok_or_else(|| Status::not_found(target.kind.names(), target.name()))
 }
 
 fn create(storage: &Storage, write: &Write<'_>, mut object: Value) -> Result<Prepared, Status> {
@@ -102,7 +96,7 @@ async fn update(
     warnings: &corten_kinds::Warnings,
 ) -> Result<Prepared, Status> {
     let (target, kind) = (write.target, &*write.target.kind);
-    let mut entry = read(storage, target)?;
+    let mut entry = storage.entry(target)?;
     let as_stored = entry.value.clone();
     storage.entry_to_request_version(kind, &mut entry).await?;
     let is_outdated = kind.custom().is_some_and(|kind| {

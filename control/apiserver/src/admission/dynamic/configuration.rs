@@ -45,15 +45,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn mutating() -> Self {
-        Self::new("mutating")
-    }
-
-    pub(super) fn validating() -> Self {
-        Self::new("validating")
-    }
-
-    fn new(phase: &str) -> Self {
+    /// Creates the source of a phase, which is `mutating` or `validating`.
+    pub(super) fn new(phase: &str) -> Self {
         Self {
             webhooks: Cache::new(&format!("{phase}webhookconfigurations"), WebhookConfiguration::compile),
             policies: Cache::new(&format!("{phase}admissionpolicies"), Policy::compile),

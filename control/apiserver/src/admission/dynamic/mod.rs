@@ -49,7 +49,7 @@ pub(super) struct Dynamic {
 
 impl Dynamic {
     pub(super) fn new(outbound: Arc<Outbound>) -> Self {
-        let (mutating, validating) = (Source::mutating(), Source::validating());
+        let (mutating, validating) = (Source::new("mutating"), Source::new("validating"));
         Self { outbound, mutating, validating, metrics: metrics::WebhookMetrics::default() }
     }
 

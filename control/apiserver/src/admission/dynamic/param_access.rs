@@ -62,13 +62,7 @@ fn check_reference(write: &Attempt<'_>, spec: &Value, errs: &mut FieldErrors) ->
 /// A reference that cannot be resolved requires the permission on everything that it could become.
 fn may_read(write: &Attempt<'_>, verb: &str, param_kind: Option<&ParamKind>, (namespace, name): (&str, &str)) -> bool {
     let kind = param_kind.and_then(|param_kind| param_kind.resolve(&write.admission.storage));
-    let resource = Resource {
-        group: param_kind.map_or("*", |param_kind| param_kind.group_version().0),
-        resource: kind.as_ref().map_or("*", |kind| kind.names().plural),
-        namespace,
-        name: name.into(),
-        ..Resource::default()
-    };
-    let attributes = Attributes { verb: verb.into(), target: crate::authz::AuthzTarget::Resource(resource) };
-    write.admission.authorizer.allows(write.user, &attributes)
+    let group = param_kind.map_or("*", |param_kind| param_kind.group_version().0);
+    let resource = Resource::new(group, kind.as_ref().map_or("*", |kind| kind.names().plural), namespace, name);
+    write.admission.authorizer.allows(write.user, &Attributes::for_resource(verb, resource))
 }

@@ -374,10 +374,7 @@ impl<'a> Subject<'a> {
         metadata.insert("name".to_owned(), name.into());
         metadata.shift_remove("managedFields");
         for field in meta::SERVER_OWNED.into_iter().filter(|field| !creates || *field != "generateName") {
-            match before.get(field) {
-                Some(value) => drop(metadata.insert(field.to_owned(), value.clone())),
-                None => drop(metadata.shift_remove(field)),
-            }
+            meta::set(metadata, field, before.get(field).cloned());
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use corten_api::well_known;
 use corten_kinds::Subresource;
 use serde_json::Value;
 
-use super::{AdmissionOperation, Attempt, is, list, replicated_volumes};
+use super::{AdmissionOperation, Attempt, list, replicated_volumes};
 use crate::authz::{Node, VOLUME_NODE_LABEL};
 
 /// Finalizer that holds a local-path volume until its node has removed the directory.
@@ -30,19 +30,19 @@ pub(super) fn check(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Stat
     if node.name.is_empty() {
         return request.deny(format!("could not determine node from user {:?}", node.user));
     }
-    let is_kind = |group: &str, kind: &str| is(write.names(), group, kind);
+
     match (write.operation, write.subresource) {
         (AdmissionOperation::Connect, _) => Ok(()),
-        _ if is_kind("", "Pod") => pods::check(&request),
-        _ if is_kind("", "Node") => nodes::check(&request),
-        _ if is_kind("", "PersistentVolumeClaim") => request.check_claim(),
-        _ if is_kind("", "PersistentVolume") => request.check_volume(),
-        (AdmissionOperation::Create, Some(_)) if is_kind("", "ServiceAccount") => tokens::check(&request),
-        _ if is_kind("coordination.k8s.io", "Lease") => request.check_lease(),
-        _ if is_kind("storage.k8s.io", "CSINode") => {
+        _ if write.is("", "Pod") => pods::check(&request),
+        _ if write.is("", "Node") => nodes::check(&request),
+        _ if write.is("", "PersistentVolumeClaim") => request.check_claim(),
+        _ if write.is("", "PersistentVolume") => request.check_volume(),
+        (AdmissionOperation::Create, Some(_)) if write.is("", "ServiceAccount") => tokens::check(&request),
+        _ if write.is("coordination.k8s.io", "Lease") => request.check_lease(),
+        _ if write.is("storage.k8s.io", "CSINode") => {
             request.require_node_name("can only access CSINode with the same name as the requesting node")
         }
-        (AdmissionOperation::Create, None) if is_kind("resource.k8s.io", "ResourceSlice") => {
+        (AdmissionOperation::Create, None) if write.is("resource.k8s.io", "ResourceSlice") => {
             request.check_resource_slice()
         }
         _ => Ok(()),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use corten_api::json::items;
 use corten_api::node_network::SITE_LABEL;
 use corten_api::status::Status;
 use serde_json::Value;
@@ -41,7 +42,7 @@ pub(super) fn check(request: &NodeRequest<'_>) -> Result<(), Status> {
             let why = format!("node {node:?} is not allowed to update configSource to a new non-nil configSource");
             request.require(source(new).is_null() || source(new) == source(old), why)?;
             let why = format!("node {node:?} is not allowed to modify taints");
-            request.require(is_same(&old["spec"]["taints"], &new["spec"]["taints"]), why)?;
+            request.require(items(&old["spec"]["taints"]) == items(&new["spec"]["taints"]), why)?;
             request.require_allowed_labels(
                 &changed_labels(old, new),
                 &format!("node {node:?} is not allowed to modify labels"),
@@ -49,7 +50,8 @@ pub(super) fn check(request: &NodeRequest<'_>) -> Result<(), Status> {
             let why = format!("node {node:?} is not allowed to modify labels: {SITE_LABEL}");
             request.require(!changed_labels(old, new).contains(SITE_LABEL), why)?;
             let why = format!("node {node:?} is not allowed to modify ownerReferences");
-            request.require(is_same(&old["metadata"]["ownerReferences"], &new["metadata"]["ownerReferences"]), why)
+            request
+                .require(items(&old["metadata"]["ownerReferences"]) == items(&new["metadata"]["ownerReferences"]), why)
         }
         AdmissionOperation::Delete | AdmissionOperation::Connect => Ok(()),
     }
@@ -60,12 +62,6 @@ impl NodeRequest<'_> {
         let forbidden: Vec<&str> = changed.iter().copied().filter(|label| !is_allowed_label(label)).collect();
         self.require(forbidden.is_empty(), format!("{what}: {}", forbidden.join(", ")))
     }
-}
-
-/// Compares two lists, treating null as empty.
-fn is_same(one: &Value, other: &Value) -> bool {
-    let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    items(one) == items(other)
 }
 
 /// Keys of the labels that differ.

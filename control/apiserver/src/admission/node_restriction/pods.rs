@@ -51,18 +51,17 @@ fn check_create(request: &NodeRequest<'_>) -> Result<(), Status> {
 
 fn check_owner_references(request: &NodeRequest<'_>, owners: &[Value]) -> Result<(), Status> {
     let node = request.node;
+    let not_owned = format!("node {node:?} can only create pods with an owner reference set to itself");
     let owner = match owners {
         [owner] => owner,
-        [] => {
-            return request.deny(format!("node {node:?} can only create pods with an owner reference set to itself"));
-        }
+        [] => return request.deny(not_owned),
         _ => {
             let why = format!("node {node:?} can only create pods with a single owner reference set to itself");
             return request.deny(why);
         }
     };
     let is_node = owner["apiVersion"] == "v1" && owner["kind"] == "Node" && owner["name"] == *node;
-    request.require(is_node, format!("node {node:?} can only create pods with an owner reference set to itself"))?;
+    request.require(is_node, not_owned)?;
     let why = format!("node {node:?} can only create pods with a controller owner reference set to itself");
     request.require(owner["controller"] == true, why)?;
     let why = format!("node {node:?} must not set blockOwnerDeletion on an owner reference");

@@ -37,12 +37,8 @@ fn check_audience(request: &NodeRequest<'_>, pod: &Value) -> Result<(), Status> 
         return Ok(());
     }
     let (namespace, name) = (request.write.namespace.unwrap_or_default(), request.write.name);
-    let resource = Resource { resource: audience, namespace, name: name.into(), ..Resource::default() };
-    let allowed = request
-        .write
-        .admission
-        .authorizer
-        .allows(request.write.user, &Attributes::for_resource(AUDIENCE_VERB, resource));
+    let attributes = Attributes::for_resource(AUDIENCE_VERB, Resource::new("", audience, namespace, name));
+    let allowed = request.write.admission.authorizer.allows(request.write.user, &attributes);
     let why = format!(
         "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
         request.write.user.name

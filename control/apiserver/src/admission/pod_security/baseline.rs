@@ -1,5 +1,6 @@
 //! Checks of the `baseline` level.
 
+use corten_api::json::text;
 use corten_api::pod_options::{self, PodOptions};
 use corten_api::sysctl;
 use serde_json::Value;
@@ -7,7 +8,8 @@ use serde_json::Value;
 use super::super::list;
 use super::Level;
 use super::check::{
-    Check, Violation, container_names, containers, distinct, format_containers, plural, quoted, setters,
+    Check, Violation, container_names, containers, containers_where, distinct, format_containers, plural, quoted,
+    setters, setters_where,
 };
 
 const fn check(run: fn(&Value) -> Option<Violation>) -> Check {
@@ -52,11 +54,8 @@ const SELINUX_TYPES: [&str; 5] = ["", "container_t", "container_init_t", "contai
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 fn privileged(pod: &Value) -> Option<Violation> {
-    let bad = container_names(pod, |container| container["securityContext"]["privileged"] == true);
-    if bad.is_empty() {
-        return None;
-    }
-    Violation::new("privileged", format!("{} must not set securityContext.privileged=true", format_containers(&bad)))
+    let who = containers_where(pod, |container| container["securityContext"]["privileged"] == true)?;
+    Violation::new("privileged", format!("{who} must not set securityContext.privileged=true"))
 }
 
 /// Covers Corten's own settings. Validation refuses an annotation that cannot be parsed.
@@ -137,12 +136,9 @@ pub(super) fn added_capabilities(pod: &Value, allowed: &[&str]) -> Option<String
         let added = list(&container["securityContext"]["capabilities"], "add").iter().filter_map(Value::as_str);
         added.filter(|capability| !allowed.contains(capability)).collect()
     }
-    let bad = container_names(pod, |container| !added(container, allowed).is_empty());
-    if bad.is_empty() {
-        return None;
-    }
+    let who = containers_where(pod, |container| !added(container, allowed).is_empty())?;
     let all = distinct(containers(pod).flat_map(|container| added(container, allowed)).collect());
-    Some(format!("{} must not include {} in securityContext.capabilities.add", format_containers(&bad), quoted(&all)))
+    Some(format!("{who} must not include {} in securityContext.capabilities.add", quoted(&all)))
 }
 
 fn proc_mount(pod: &Value) -> Option<Violation> {
@@ -153,16 +149,10 @@ fn proc_mount(pod: &Value) -> Option<Violation> {
     let unusual = |container: &Value| {
         container["securityContext"]["procMount"].as_str().filter(|mount| *mount != "Default").is_some()
     };
-    let bad = container_names(pod, unusual);
-    if bad.is_empty() {
-        return None;
-    }
+    let who = containers_where(pod, unusual)?;
     let mounts = containers(pod).filter(|container| unusual(container));
     let mounts = distinct(mounts.filter_map(|container| container["securityContext"]["procMount"].as_str()).collect());
-    Violation::new(
-        "procMount",
-        format!("{} must not set securityContext.procMount to {}", format_containers(&bad), quoted(&mounts)),
-    )
+    Violation::new("procMount", format!("{who} must not set securityContext.procMount to {}", quoted(&mounts)))
 }
 
 fn app_armor(pod: &Value) -> Option<Violation> {
@@ -198,39 +188,32 @@ fn selinux(pod: &Value) -> Option<Violation> {
     fn options(object: &Value) -> &Value {
         &object["securityContext"]["seLinuxOptions"]
     }
-    fn text<'a>(options: &'a Value, field: &str) -> &'a str {
-        options[field].as_str().unwrap_or_default()
-    }
+
     let forbidden = |object: &Value| {
         let options = options(object);
-        !SELINUX_TYPES.contains(&text(options, "type"))
-            || !text(options, "user").is_empty()
-            || !text(options, "role").is_empty()
+        !SELINUX_TYPES.contains(&text(&options["type"]))
+            || !text(&options["user"]).is_empty()
+            || !text(&options["role"]).is_empty()
     };
-    let (pod_level, bad) = (forbidden(&pod["spec"]), container_names(pod, forbidden));
-    if !pod_level && bad.is_empty() {
-        return None;
-    }
+    let who = setters_where(pod, forbidden)?;
     let all: Vec<&Value> = std::iter::once(&pod["spec"]).chain(containers(pod)).map(options).collect();
-    let types = distinct(all.iter().map(|options| text(options, "type")).collect());
+    let types = distinct(all.iter().map(|options| text(&options["type"])).collect());
     let types: Vec<&str> = types.into_iter().filter(|kind| !SELINUX_TYPES.contains(kind)).collect();
     let mut problems = Vec::new();
     if !types.is_empty() {
         problems.push(format!("{} {}", plural("type", "types", types.len()), quoted(&types)));
     }
     for field in ["user", "role"] {
-        if all.iter().any(|options| !text(options, field).is_empty()) {
+        if all.iter().any(|options| !text(&options[field]).is_empty()) {
             problems.push(format!("{field} may not be set"));
         }
     }
-    let detail =
-        format!("{} set forbidden securityContext.seLinuxOptions: {}", setters(pod_level, &bad), problems.join("; "));
+    let detail = format!("{who} set forbidden securityContext.seLinuxOptions: {}", problems.join("; "));
     Violation::new("seLinuxOptions", detail)
 }
 
 fn seccomp(pod: &Value) -> Option<Violation> {
-    let allowed = |kind: &str| ["RuntimeDefault", "Localhost"].contains(&kind);
-    forbidden_seccomp(pod, &allowed).and_then(|detail| Violation::new("seccompProfile", detail))
+    forbidden_seccomp(pod).and_then(|detail| Violation::new("seccompProfile", detail))
 }
 
 /// Returns the seccomp profile type, if set.
@@ -239,15 +222,13 @@ pub(super) fn seccomp_kind(object: &Value) -> Option<&str> {
 }
 
 /// Describes where the pod or its containers set a forbidden seccomp profile, if anywhere.
-pub(super) fn forbidden_seccomp(pod: &Value, allowed: &dyn Fn(&str) -> bool) -> Option<String> {
+pub(super) fn forbidden_seccomp(pod: &Value) -> Option<String> {
+    let allowed = |kind: &str| ["RuntimeDefault", "Localhost"].contains(&kind);
     let wrong = |object: &Value| seccomp_kind(object).is_some_and(|kind| !allowed(kind));
-    let (pod_level, bad) = (wrong(&pod["spec"]), container_names(pod, wrong));
-    if !pod_level && bad.is_empty() {
-        return None;
-    }
+    let who = setters_where(pod, wrong)?;
     let all = std::iter::once(&pod["spec"]).chain(containers(pod)).filter_map(seccomp_kind);
     let kinds = distinct(all.filter(|kind| !allowed(kind)).collect());
-    Some(format!("{} must not set securityContext.seccompProfile.type to {}", setters(pod_level, &bad), quoted(&kinds)))
+    Some(format!("{who} must not set securityContext.seccompProfile.type to {}", quoted(&kinds)))
 }
 
 fn sysctls(pod: &Value) -> Option<Violation> {
@@ -258,10 +239,7 @@ fn sysctls(pod: &Value) -> Option<Violation> {
 
 fn host_process(pod: &Value) -> Option<Violation> {
     let is_host_process = |object: &Value| object["securityContext"]["windowsOptions"]["hostProcess"] == true;
-    let (pod_level, bad) = (is_host_process(&pod["spec"]), container_names(pod, is_host_process));
-    if !pod_level && bad.is_empty() {
-        return None;
-    }
-    let detail = format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters(pod_level, &bad));
+    let who = setters_where(pod, is_host_process)?;
+    let detail = format!("{who} must not set securityContext.windowsOptions.hostProcess=true");
     Violation::new("hostProcess", detail)
 }

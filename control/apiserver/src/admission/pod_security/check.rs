@@ -77,3 +77,15 @@ pub(super) fn distinct(mut words: Vec<&str>) -> Vec<&str> {
 pub(super) fn is_windows(pod: &Value) -> bool {
     pod["spec"]["os"]["name"] == "windows"
 }
+
+/// Names the containers that satisfy a predicate, unless there are none.
+pub(super) fn containers_where(pod: &Value, predicate: impl Fn(&Value) -> bool) -> Option<String> {
+    let names = container_names(pod, predicate);
+    (!names.is_empty()).then(|| format_containers(&names))
+}
+
+/// Names the pod, if its spec satisfies a predicate, and the containers that do, unless there are none.
+pub(super) fn setters_where(pod: &Value, predicate: impl Fn(&Value) -> bool) -> Option<String> {
+    let (pod_level, names) = (predicate(&pod["spec"]), container_names(pod, predicate));
+    (pod_level || !names.is_empty()).then(|| setters(pod_level, &names))
+}

@@ -14,7 +14,7 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use self::check::{Check, Violation};
-use super::{Attempt, Plugin, is_pod, list};
+use super::{Attempt, Plugin, is_pod};
 use crate::{audit, storage};
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
@@ -160,8 +160,7 @@ fn pod_to_check<'a>(write: &Attempt<'_>, object: &'a Value) -> Option<&'a Value>
 }
 
 fn images(pod: &Value) -> impl Iterator<Item = &Value> {
-    let fields = ["initContainers", "containers", "ephemeralContainers"];
-    fields.into_iter().flat_map(|field| list(&pod["spec"], field)).map(|container| &container["image"])
+    check::containers(pod).map(|container| &container["image"])
 }
 
 /// Validates a namespace's level and version labels. If enforcement becomes stricter, warns about existing pods that

@@ -6,7 +6,8 @@ use super::super::list;
 use super::Level;
 use super::baseline::{added_capabilities, forbidden_seccomp, seccomp_kind};
 use super::check::{
-    Check, Violation, container_names, distinct, format_containers, is_windows, plural, quoted, setters,
+    Check, Violation, container_names, containers_where, distinct, format_containers, is_windows, plural, quoted,
+    setters, setters_where,
 };
 
 const fn check(since: u32, run: fn(&Value) -> Option<Violation>) -> Check {
@@ -34,11 +35,9 @@ const ALLOWED_VOLUME_TYPES: [&str; 9] = [
 ];
 
 fn escalation(pod: &Value) -> Option<Violation> {
-    let bad = container_names(pod, |container| container["securityContext"]["allowPrivilegeEscalation"] != false);
-    if is_windows(pod) || bad.is_empty() {
-        return None;
-    }
-    let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", format_containers(&bad));
+    let who = containers_where(pod, |container| container["securityContext"]["allowPrivilegeEscalation"] != false)
+        .filter(|_| !is_windows(pod))?;
+    let detail = format!("{who} must set securityContext.allowPrivilegeEscalation=false");
     Violation::new("allowPrivilegeEscalation != false", detail)
 }
 
@@ -105,11 +104,8 @@ fn user(pod: &Value) -> Option<Violation> {
         return None;
     }
     let root = |object: &Value| object["securityContext"]["runAsUser"] == 0;
-    let (pod_level, bad) = (root(&pod["spec"]), container_names(pod, root));
-    if !pod_level && bad.is_empty() {
-        return None;
-    }
-    Violation::new("runAsUser=0", format!("{} must not set runAsUser=0", setters(pod_level, &bad)))
+    let who = setters_where(pod, root)?;
+    Violation::new("runAsUser=0", format!("{who} must not set runAsUser=0"))
 }
 
 fn seccomp(pod: &Value) -> Option<Violation> {
@@ -117,8 +113,7 @@ fn seccomp(pod: &Value) -> Option<Violation> {
     if is_windows(pod) {
         return None;
     }
-    let allowed = |kind: &str| ["RuntimeDefault", "Localhost"].contains(&kind);
-    if let Some(detail) = forbidden_seccomp(pod, &allowed) {
+    if let Some(detail) = forbidden_seccomp(pod) {
         return Violation::new(REASON, detail);
     }
     let unset = container_names(pod, |container| seccomp_kind(container).is_none());

@@ -24,7 +24,7 @@ use corten_store::{Entry, Snapshot};
 use serde_json::{Map, Value, json};
 
 use super::pod_resources::{Amounts, amounts};
-use super::{Attempt, all, is, is_pod, list};
+use super::{Attempt, is, is_pod, list};
 use crate::storage::commit::{Charge, Charges, Fence};
 use crate::storage::{self, Storage};
 
@@ -113,7 +113,8 @@ fn compute_status(
     for kind in storage.kinds().stored().filter(|kind| kind.scope() == Scope::Namespaced) {
         let names = kind.names();
         if hard.keys().any(|resource| usage::may_use(names, resource)) {
-            all(snapshot, kind.storage(), namespace).iter().for_each(|object| add_usage(names, object));
+            let objects = storage::objects(snapshot, kind.storage(), namespace, |_| true);
+            objects.iter().for_each(|object| add_usage(names, object));
         }
     }
     if include_self && let Some(kind) = kind() {
@@ -164,10 +165,7 @@ fn check_required_resources(write: &Attempt<'_>, quota: &Value, pod: &Value) -> 
     let mut missing = Vec::new();
     for resource in REQUIRED_RESOURCES.iter().filter(|name| bounded.is_some_and(|bounded| bounded.contains_key(**name)))
     {
-        let (field, name) = match resource.split_once('.') {
-            Some((field, name)) => (field, name),
-            None => ("requests", *resource),
-        };
+        let (field, name) = resource.split_once('.').unwrap_or(("requests", resource));
         if !pod["spec"]["resources"][field][name].is_null() {
             continue;
         }

@@ -21,7 +21,7 @@ pub(crate) async fn recount_all(storage: &Storage, namespace: Option<&str>) {
     if namespace.is_none() {
         return;
     }
-    for quota in super::all(&storage.snapshot(), STORAGE, namespace) {
+    for quota in storage::objects(&storage.snapshot(), STORAGE, namespace, |_| true) {
         recount(storage, namespace, quota["metadata"]["name"].as_str().unwrap_or_default()).await;
     }
 }

@@ -49,13 +49,8 @@ impl Preset {
         }
     }
 
-    pub(crate) fn storage(&self) -> &'static str {
-        match self.kind() {
-            "ClusterRole" => "clusterroles",
-            "Role" => "roles",
-            "ClusterRoleBinding" => "clusterrolebindings",
-            _ => "rolebindings",
-        }
+    pub(crate) fn storage(&self) -> String {
+        format!("{}s", self.kind().to_lowercase())
     }
 
     /// Returns a subject that must be removed from this binding if an earlier version added it.

@@ -147,11 +147,7 @@ impl NodeAuthorizer<'_> {
         if resource.name.is_empty() {
             return deny("No Object name found");
         }
-        if is_related() { Ok(()) } else { Err(self.no_relationship_reason()) }
-    }
-
-    fn no_relationship_reason(&self) -> String {
-        format!("no relationship found between node '{}' and this object", self.node.name)
+        is_related().ok_or_else(|| format!("no relationship found between node '{}' and this object", self.node.name))
     }
 
     fn authorize_token(&self, verb: &str, resource: &Resource<'_>) -> Verdict {
@@ -161,7 +157,7 @@ impl NodeAuthorizer<'_> {
         if resource.subresource != "token" {
             return deny("can only create token subresource of serviceaccount");
         }
-        if self.runs_as(resource.namespace, &resource.name) { Ok(()) } else { Err(self.no_relationship_reason()) }
+        self.authorize_related(resource, || self.runs_as(resource.namespace, &resource.name))
     }
 
     fn runs_as(&self, namespace: &str, account: &str) -> bool {

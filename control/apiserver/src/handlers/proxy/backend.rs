@@ -47,11 +47,15 @@ impl<'a> Reference<'a> {
     }
 
     /// Returns the port number, defaulting to that of the scheme.
-    fn port_number(&self) -> Option<u16> {
+    fn port_number(&self) -> Result<u16, Status> {
         match (self.port, self.scheme) {
-            ("", "https") => Some(443),
-            ("", _) => Some(80),
-            (port, _) => port.parse().ok().filter(|port| *port != 0),
+            ("", "https") => Ok(443),
+            ("", _) => Ok(80),
+            (port, _) => port
+                .parse()
+                .ok()
+                .filter(|port| *port != 0)
+                .ok_or_else(|| Status::bad_request(format!("invalid port {port:?}"))),
         }
     }
 }
@@ -68,7 +72,7 @@ fn is_allowed_address(address: IpAddr) -> bool {
 
 /// Resolves the backend of a request.
 pub(super) fn find(storage: &Storage, target: &Target) -> Result<Backend, Status> {
-    let text = target.name.as_deref().unwrap_or_default();
+    let text = target.name();
     let names = target.kind.names();
     let reference = Reference::parse(text)
         .ok_or_else(|| Status::bad_request(format!("invalid {} request {text:?}", names.singular)))?;
@@ -92,12 +96,7 @@ fn pod(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Result<
         let first = containers.flat_map(|container| container.ports.iter().flatten()).next();
         first.and_then(|port| u16::try_from(port.container_port).ok())
     };
-    let port = if reference.port.is_empty() {
-        declared().or_else(|| reference.port_number())
-    } else {
-        reference.port_number()
-    };
-    let port = port.ok_or_else(|| Status::bad_request(format!("invalid port {:?}", reference.port)))?;
+    let port = declared().filter(|_| reference.port.is_empty()).map_or_else(|| reference.port_number(), Ok)?;
     reference.backend(address, port)
 }
 
@@ -117,9 +116,7 @@ fn node(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Result
     let internal = addresses.iter().find(|address| address.type_ == "InternalIP");
     let address = internal.and_then(|address| address.address.parse().ok());
     let address: IpAddr = address.ok_or_else(|| Status::bad_request("address not allowed"))?;
-    let port = reference.port_number();
-    let port = port.ok_or_else(|| Status::bad_request(format!("invalid port {:?}", reference.port)))?;
-    reference.backend(address, port)
+    reference.backend(address, reference.port_number()?)
 }
 
 fn service(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Result<Backend, Status> {
@@ -149,7 +146,7 @@ fn service(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Res
 fn ready_endpoints(storage: &Storage, target: &Target, name: &str, port: &str) -> Vec<(IpAddr, u16)> {
     const SERVICE: &str = "kubernetes.io/service-name";
     let snapshot = storage.snapshot();
-    let namespace = target.namespace.as_deref().unwrap_or_default();
+    let namespace = target.namespace();
     let mut found = Vec::new();
     for (_, entry) in snapshot.prefix(&storage::prefix("endpointslices", Some(namespace))) {
         let Ok(slice) = EndpointSlice::from_json(&entry.value) else { continue };

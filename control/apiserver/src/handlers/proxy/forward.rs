@@ -12,7 +12,7 @@ use http::header::{
     LOCATION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
-use http_body_util::{BodyExt, BodyStream};
+use http_body_util::BodyStream;
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 
@@ -20,9 +20,10 @@ use super::backend::Backend;
 use super::links::{HtmlRewriter, UrlRewriter};
 use crate::audit;
 use crate::flow_control::budget::Share;
-use crate::http::request::{Incoming, Request};
+use crate::http::request::{Incoming, Request, remove_headers};
 use crate::http::response::{self, Response};
 use crate::kubelet::{self, NodeDialer, NodeStream};
+use crate::outbound;
 
 /// Hop-by-hop headers, which are not forwarded.
 const HOP_BY_HOP: [HeaderName; 7] =
@@ -61,7 +62,7 @@ pub(super) async fn forward(
         Status::bad_request(format!("{suffix:?} is not a valid path: {error}"))
     })?;
     let upgrade = request.upgrade.take();
-    let body = request.take_incoming().unwrap_or_else(empty);
+    let body = request.take_incoming().unwrap_or_else(|| outbound::body(Bytes::new()));
     let mut outgoing = http::Request::new(body);
     *outgoing.method_mut() = request.method.clone();
     *outgoing.uri_mut() = uri;
@@ -141,10 +142,6 @@ fn requested_host(request: &Request) -> Option<HeaderValue> {
     request.headers.get(HOST).cloned().or_else(authority)
 }
 
-fn empty() -> Incoming {
-    http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync()
-}
-
 async fn connect(dialer: &dyn NodeDialer, backend: &Backend) -> io::Result<(Box<dyn NodeStream>, String)> {
     match backend {
         Backend::Kubelet(node) => {
@@ -177,11 +174,7 @@ pub(super) fn backend_headers(request: &Request, host: &str, prefix: &str, suffi
     if let Some(length) = request.headers.get(CONTENT_LENGTH) {
         headers.insert(CONTENT_LENGTH, length.clone());
     }
-    let impersonation: Vec<HeaderName> =
-        headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
-    for name in impersonation {
-        headers.remove(name);
-    }
+    remove_headers(&mut headers, "impersonate-");
     let mut put = |name: &'static str, value: Option<HeaderValue>| {
         if let Some(value) = value {
             headers.insert(name, value);
@@ -232,8 +225,7 @@ pub(crate) fn splice_upgraded(
         // Either side may disconnect at any time, which closes the other.
         let _ = tokio::io::copy_bidirectional(&mut client, &mut backend).await;
     });
-    let mut switching = Response::new(response::full(Bytes::new()));
-    *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let mut switching = response::empty(StatusCode::SWITCHING_PROTOCOLS);
     *switching.headers_mut() = response.headers().clone();
     switching
 }

@@ -10,8 +10,7 @@ mod forward;
 mod links;
 
 use corten_api::status::Status;
-use http::header::LOCATION;
-use http::{HeaderValue, Method, StatusCode};
+use http::Method;
 
 use crate::http::request::Request;
 use crate::http::response::{self, Response};
@@ -35,10 +34,7 @@ pub(crate) async fn run(
     // Relative links need a base URL with a trailing slash.
     if suffix.is_empty() && [Method::GET, Method::HEAD].contains(&request.method) && !wants_upgrade {
         let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        let mut response = response::text(StatusCode::MOVED_PERMANENTLY, "");
-        let location = HeaderValue::from_str(&format!("{prefix}/{query}")).map_err(Status::internal)?;
-        response.headers_mut().insert(LOCATION, location);
-        return Ok(response);
+        return response::redirect(&format!("{prefix}/{query}"));
     }
     let (prefix, suffix) = (prefix.to_owned(), if suffix.is_empty() { "/".to_owned() } else { suffix.to_owned() });
     let backend = backend::find(storage, target)?;

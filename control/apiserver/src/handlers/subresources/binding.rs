@@ -1,5 +1,6 @@
 //! The `binding` subresource: assigns a pod to a node.
 
+use corten_api::json::{is_terminating, items};
 use corten_api::names::Names;
 use corten_api::status::Status;
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use crate::http::route::Target;
 use crate::http::warnings::Warnings;
 use crate::meta;
 use crate::write::managed_fields::Tracking;
-use crate::write::{Pipeline, Write};
+use crate::write::{DeleteOptions, Pipeline, Write, check_preconditions};
 
 pub(super) static BINDING: Names = Names::new("", "v1", "Binding", "");
 
@@ -25,8 +26,8 @@ pub(crate) async fn bind(
 ) -> Result<Response, Status> {
     let storage = pipeline.storage();
     admit_create(pipeline.admission(), request, target, None, &mut binding).await?;
-    let name = target.name.as_deref().unwrap_or_default();
-    let names = target.kind.names();
+    let name = target.name();
+
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     if !["", name].contains(&&*text(&binding["metadata"]["name"])) {
         return Err(Status::bad_request("name in URL does not match name in Binding object"));
@@ -40,37 +41,22 @@ pub(crate) async fn bind(
         errs.required("target.name", "");
     }
     Status::check_fields(&BINDING, name, &errs)?;
-    let preconditions = [("UID", "uid"), ("ResourceVersion", "resourceVersion")];
+    let expected = |field: &str| Some(text(&binding["metadata"][field])).filter(|value| !value.is_empty());
+    let preconditions =
+        DeleteOptions { uid: expected("uid"), version: expected("resourceVersion"), ..DeleteOptions::default() };
+    let conflict = |why: &str| Status::conflict(target.kind.names(), name, &format!("pod {name} {why}"));
     let now = meta::time(storage.clock().now());
     let topology = topology_labels::for_node(&storage.snapshot(), &node);
     let change = |old: &Value| {
-        for (what, field) in preconditions {
-            let (expected, actual) = (text(&binding["metadata"][field]), text(&old["metadata"][field]));
-            if !expected.is_empty() && expected != actual {
-                let why =
-                    format!("Precondition failed: {what} in precondition: {expected}, {what} in object meta: {actual}");
-                return Err(Status::conflict(names, name, &why));
-            }
+        check_preconditions(&preconditions, old, &*target.kind, name)?;
+        if is_terminating(old) {
+            return Err(conflict("is being deleted, cannot be assigned to a host"));
         }
-        if !old["metadata"]["deletionTimestamp"].is_null() {
-            return Err(Status::conflict(
-                names,
-                name,
-                &format!("pod {name} is being deleted, cannot be assigned to a host"),
-            ));
+        if let Some(taken) = old["spec"]["nodeName"].as_str().filter(|taken| !taken.is_empty()) {
+            return Err(conflict(&format!("is already assigned to node \"{taken}\"")));
         }
-        match old["spec"]["nodeName"].as_str().unwrap_or_default() {
-            "" => {}
-            taken => {
-                return Err(Status::conflict(
-                    names,
-                    name,
-                    &format!("pod {name} is already assigned to node \"{taken}\""),
-                ));
-            }
-        }
-        if old["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
-            return Err(Status::conflict(names, name, &format!("pod {name} has non-empty .spec.schedulingGates")));
+        if !items(&old["spec"]["schedulingGates"]).is_empty() {
+            return Err(conflict("has non-empty .spec.schedulingGates"));
         }
         let mut new = old.clone();
         new["spec"]["nodeName"] = node.clone().into();

@@ -5,6 +5,7 @@
 //! Invariant: a healthy pod is deleted only after its budget's `disruptionsAllowed` was decremented, in a write that
 //! fails if the budget changed.
 
+use corten_api::json::condition;
 use corten_api::names::Names;
 use corten_api::selector::Labels;
 use corten_api::status::Status;
@@ -52,7 +53,7 @@ enum EvictionBasis {
 pub(crate) async fn evict(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     let storage = pipeline.storage();
     let eviction = read(request)?;
-    let name = target.name.as_deref().unwrap_or_default();
+    let name = target.name();
     if eviction["metadata"]["name"].as_str().is_some_and(|given| given != name) {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
@@ -99,7 +100,7 @@ fn eviction_basis(storage: &Storage, target: &Target, pod: &Value) -> Result<Evi
         let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
         return Err(Status::failure(500, "", why));
     }
-    if is_unhealthy(pod) && allows_unhealthy_eviction(&budget) {
+    if condition(pod, "Ready").is_none() && allows_unhealthy_eviction(&budget) {
         return Ok(EvictionBasis::Unhealthy(budget["metadata"]["name"].as_str().unwrap_or_default().to_owned()));
     }
     Ok(EvictionBasis::Budgeted(budget))
@@ -139,11 +140,6 @@ fn options(request: &Request, eviction: &Value) -> Result<DeleteOptions, Status>
     // Delete options come only from the body; the query parameters are create options.
     let options = parse_options(&Query::default(), &eviction["deleteOptions"])?;
     Ok(DeleteOptions { dry_run: request.is_dry_run() || options.dry_run, unreadable: false, ..options })
-}
-
-fn is_unhealthy(pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    !conditions.into_iter().flatten().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 /// Whether a budget allows evicting unready pods without charging them.
@@ -310,10 +306,7 @@ async fn set_disruption_target(
             "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
         });
         set_condition(&mut new["status"], condition);
-        match version {
-            Some(version) => new["metadata"]["resourceVersion"] = version.into(),
-            None => drop(meta::metadata(&mut new).shift_remove("resourceVersion")),
-        }
+        meta::set(meta::metadata(&mut new), "resourceVersion", version.map(Value::from));
         Ok((new, Warnings::new()))
     };
     let writer = status_manager();

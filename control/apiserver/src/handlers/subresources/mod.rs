@@ -37,16 +37,16 @@ pub(super) async fn route(
     verb: &str,
 ) -> Result<Response, Status> {
     let Some(subresource) = target.subresource else { return Err(Status::no_such_path()) };
-    let (pipeline, authorizer) = (&*handlers.pipeline, &*handlers.authorizer);
+    let pipeline = &*handlers.pipeline;
     let storage = pipeline.storage();
     match (subresource, verb) {
         (_, "get") if is_whole_object(subresource) => get(storage, &request, target).await,
         (_, "update") if is_whole_object(subresource) || subresource == Subresource::Finalize => {
-            update::update(pipeline, authorizer, &request, target).await
+            update::update(pipeline, &request, target).await
         }
-        (_, "patch") if is_whole_object(subresource) => patch::patch(pipeline, authorizer, &request, target).await,
+        (_, "patch") if is_whole_object(subresource) => patch::patch(pipeline, &request, target).await,
         (Subresource::Scale, "get") => scale::get(storage, &request, target).await,
-        (Subresource::Scale, "update" | "patch") => scale::write(pipeline, authorizer, &request, target).await,
+        (Subresource::Scale, "update" | "patch") => scale::write(pipeline, &request, target).await,
         (Subresource::Binding, "create") => {
             let (body, _) = decode::object(&request, &binding::BINDING)?;
             binding::bind(pipeline, &request, target, body).await
@@ -80,14 +80,10 @@ async fn connect(
     }
     // Another user of a container, such as root, is only for those who could run the pod as that user.
     if subresource == Subresource::Exec && request.query.has("user") {
-        let pods = Resource {
-            resource: "pods",
-            namespace: target.namespace.as_deref().unwrap_or_default(),
-            ..Resource::default()
-        };
+        let pods = Resource::new("", "pods", target.namespace(), "");
         handlers.authorizer.check(&request.user, &Attributes::for_resource("create", pods))?;
     }
-    let share = Arc::new(handlers.memory.charge_stream(target.namespace.as_deref().unwrap_or_default())?);
+    let share = Arc::new(handlers.memory.charge_stream(target.namespace())?);
     request.extensions.insert(Arc::clone(&share));
     let storage = handlers.pipeline.storage();
     let response = match subresource {

@@ -8,9 +8,8 @@ use http::StatusCode;
 use http::header::ACCEPT;
 use serde_json::Value;
 
-use crate::authz::Authorizer;
 use crate::encoding::{decode, encode};
-use crate::handlers::verbs::apply::apply_scale;
+use crate::handlers::verbs::apply::{apply_scale, check_replicas};
 use crate::handlers::verbs::patch::Patch;
 use crate::http::negotiate::{self, ResponseFormat};
 use crate::http::request::Request;
@@ -23,11 +22,6 @@ use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{Pipeline, Write, check_identity};
 
 static SCALE: Names = Names::new("autoscaling", "v1", "Scale", "");
-
-fn scale(kind: &dyn AnyKind, bytes: &[u8]) -> Result<Value, Status> {
-    let object: Value = serde_json::from_slice(bytes).map_err(Status::internal)?;
-    kind.scale(&object).ok_or_else(Status::no_such_path)
-}
 
 pub(super) async fn get(storage: &Storage, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
@@ -48,21 +42,17 @@ fn scale_response(
     kind: &dyn AnyKind,
     bytes: &[u8],
 ) -> Result<Response, Status> {
-    let scale = scale(kind, bytes)?.to_string().into();
+    let object: Value = serde_json::from_slice(bytes).map_err(Status::internal)?;
+    let scale = kind.scale(&object).ok_or_else(Status::no_such_path)?.to_string().into();
     encode::object(clock, request, format, &corten_kinds::SCALE, &scale, StatusCode::OK)
 }
 
 /// Handles update, patch and apply.
-pub(super) async fn write(
-    pipeline: &Pipeline,
-    authorizer: &Authorizer,
-    request: &Request,
-    target: &Target,
-) -> Result<Response, Status> {
+pub(super) async fn write(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
     let kind = &*target.kind;
     if request.is_apply() {
-        let bytes = apply_scale(pipeline, authorizer, request, target, &SCALE).await?;
+        let bytes = apply_scale(pipeline, request, target, &SCALE).await?;
         return scale_response(pipeline.storage().clock(), request, format, kind, &bytes);
     }
     let writer = FieldManager::from_request(request, target);
@@ -77,11 +67,7 @@ pub(super) async fn write(
         };
         check_identity(target, &desired)?;
         let replicas = desired["spec"]["replicas"].as_i64().unwrap_or(0);
-        if replicas < 0 {
-            let mut errs = corten_api::field::FieldErrors::default();
-            errs.invalid("spec.replicas", replicas, "must be greater than or equal to 0");
-            return Err(Status::invalid(&SCALE, target.name.as_deref().unwrap_or_default(), &errs));
-        }
+        check_replicas(&SCALE, target, replicas)?;
         let mut new = old.clone();
         kind.set_scale(&mut new, replicas);
         if let Some(uid) = desired["metadata"].get("uid") {

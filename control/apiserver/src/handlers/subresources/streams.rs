@@ -38,14 +38,13 @@ pub(crate) async fn logs(
         if let Some(number) = request.query.number(name)?.filter(|number| *number < min) {
             let mut errs = corten_api::field::FieldErrors::default();
             errs.invalid(name, number, format!("must be greater than or equal to {min}"));
-            return Err(Status::invalid(&LOG_OPTIONS, target.name.as_deref().unwrap_or_default(), &errs));
+            return Err(Status::invalid(&LOG_OPTIONS, target.name(), &errs));
         }
     }
-    let (node, waiting) = assigned_node(storage, &pod)?;
-    let Some(node) = node else {
+    let Some(node) = assigned_node(storage, &pod)? else {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         return Err(Status::bad_request(format!(
-            "container \"{container}\" in pod \"{name}\" is waiting to start: {waiting}"
+            "container \"{container}\" in pod \"{name}\" is waiting to start: PodScheduled"
         )));
     };
     let path = format!("/containerLogs/{}/{container}{}", pod_path(&pod), query(&request));
@@ -74,7 +73,7 @@ pub(super) async fn inspect(
     aspect: &str,
 ) -> Result<Response, Status> {
     let pod: Pod = storage.get(target)?;
-    let node = assigned_node(storage, &pod)?.0.ok_or_else(|| Status::bad_request("the pod has no node"))?;
+    let node = assigned_node(storage, &pod)?.ok_or_else(|| Status::bad_request("the pod has no node"))?;
     let path = format!("/{aspect}/{}", pod_path(&pod));
     let (parts, body) = kubelet::send(dialer, &node, Method::GET, &path, &HeaderMap::new()).await?.into_parts();
     let body = Limited::new(body, MAX_INSPECTION_BYTES).collect().await;
@@ -109,7 +108,7 @@ pub(crate) async fn stream(
         }
     };
     path.push_str(&query(&request));
-    let (node, _) = assigned_node(storage, &pod)?;
+    let node = assigned_node(storage, &pod)?;
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let node = node.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
     connect(dialer, request, &node, &path).await
@@ -172,15 +171,14 @@ fn select_container(pod: &Pod, requested: Option<&str>) -> Result<String, Status
     }
 }
 
-/// Returns the pod's node, or the condition that it is waiting for.
-fn assigned_node(storage: &Storage, pod: &Pod) -> Result<(Option<Node>, String), Status> {
+/// Returns the pod's node, or `None` if the pod is not scheduled.
+fn assigned_node(storage: &Storage, pod: &Pod) -> Result<Option<Node>, Status> {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
     if node.is_empty() {
-        return Ok((None, "PodScheduled".to_owned()));
+        return Ok(None);
     }
     let found = storage::find(&storage.snapshot(), "minions", None, &node)?;
-    let found = found.ok_or_else(|| Status::not_found(&Names::new("", "v1", "Node", "nodes"), &node))?;
-    Ok((Some(found), String::new()))
+    found.map(Some).ok_or_else(|| Status::not_found(&Names::new("", "v1", "Node", "nodes"), &node))
 }
 
 /// Returns the query string for the kubelet, without `container`, which is in the path.

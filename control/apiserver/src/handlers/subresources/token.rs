@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use corten_api::field::FieldErrors;
+use corten_api::json::text;
 use corten_api::names::Names;
 use corten_api::status::Status;
-use corten_base::Timestamp;
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -48,7 +48,7 @@ pub(super) async fn create(
     }
     let account = pipeline.storage().get(target)?;
     admit_create(pipeline.admission(), request, target, Some(&account), &mut body).await?;
-    let namespace = target.namespace.as_deref().unwrap_or_default();
+    let namespace = target.namespace();
     let real = request.extensions.get::<Impersonator>().map(|real| &real.0);
     let requesters = real.into_iter().chain([&request.user]).find_map(origin::requesters).unwrap_or_default();
     let issued = issue(authenticator, requesters, namespace, target.name(), &account, body, request.is_dry_run())?;
@@ -83,7 +83,7 @@ fn issue(
     }
     let mut subject = Subject {
         namespace: namespace.to_owned(),
-        serviceaccount: BoundObject { name: name.to_owned(), uid: text(&account["metadata"]["uid"]) },
+        serviceaccount: BoundObject { name: name.to_owned(), uid: text(&account["metadata"]["uid"]).to_owned() },
         ..Subject::default()
     };
     if spec["boundObjectRef"].is_object() {
@@ -101,15 +101,14 @@ fn issue(
     } else {
         tokens.issue(subject, audiences.clone(), valid, now).map_err(Status::internal)?
     };
-    if !token_request["metadata"].is_object() {
-        token_request["metadata"] = json!({});
-    }
-    token_request["metadata"]["name"] = name.into();
-    token_request["metadata"]["namespace"] = namespace.into();
-    token_request["metadata"]["creationTimestamp"] = meta::time(now);
+    let metadata = meta::metadata(&mut token_request);
+    metadata.insert("name".to_owned(), name.into());
+    metadata.insert("namespace".to_owned(), namespace.into());
+    metadata.insert("creationTimestamp".to_owned(), meta::time(now));
     token_request["spec"]["audiences"] = audiences.into();
     token_request["spec"]["expirationSeconds"] = seconds.into();
-    token_request["status"] = status(&token, now + Duration::from_secs(seconds.unsigned_abs()));
+    let expires = meta::time(now + Duration::from_secs(seconds.unsigned_abs()));
+    token_request["status"] = json!({"token": token, "expirationTimestamp": expires});
     Ok(token_request)
 }
 
@@ -133,20 +132,11 @@ fn check_account(metadata: &Value, namespace: &str, name: &str, account: &Value)
     Ok(())
 }
 
-fn status(token: &str, expires: Timestamp) -> Value {
-    let expires = Timestamp::from_second(expires.as_second()).map(|time| time.to_string()).unwrap_or_default();
-    json!({"token": token, "expirationTimestamp": expires})
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
 /// Binds a token to an object, which must exist.
 fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(), Status> {
     let (name, kind) = (text(&reference["name"]), text(&reference["kind"]));
     let account_namespace = Some(subject.namespace.as_str());
-    let (resource, plural, namespace) = match (reference["apiVersion"].as_str().unwrap_or_default(), kind.as_str()) {
+    let (resource, plural, namespace) = match (reference["apiVersion"].as_str().unwrap_or_default(), kind) {
         ("v1" | "", "Pod") => ("pods", "pods", account_namespace),
         ("v1" | "", "Secret") => ("secrets", "secrets", account_namespace),
         ("v1" | "", "Node") => ("minions", "nodes", None),
@@ -158,15 +148,15 @@ fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(
     };
     let names = Names::new("", "v1", "", plural);
     let snapshot = storage.snapshot();
-    let object: Option<Value> = storage::find(&snapshot, resource, namespace, &name)?;
-    let object = object.ok_or_else(|| Status::not_found(&names, &name))?;
-    let bound = BoundObject { name: name.clone(), uid: text(&object["metadata"]["uid"]) };
+    let object: Option<Value> = storage::find(&snapshot, resource, namespace, name)?;
+    let object = object.ok_or_else(|| Status::not_found(&names, name))?;
+    let bound = BoundObject { name: name.to_owned(), uid: text(&object["metadata"]["uid"]).to_owned() };
     if let Some(expected) = reference["uid"].as_str().filter(|expected| !expected.is_empty() && *expected != bound.uid)
     {
         let why = format!(
             "the UID in the bound object reference ({expected}) does not match the UID in record. The object might have been deleted and then recreated"
         );
-        return Err(Status::conflict(&names, &name, &why));
+        return Err(Status::conflict(&names, name, &why));
     }
     match resource {
         "secrets" => subject.secret = Some(bound),
@@ -182,7 +172,7 @@ fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(
             // The node claim is informational, so a missing node is not an error.
             if let Some(node) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
                 let found: Option<Value> = storage::find(&snapshot, "minions", None, node)?;
-                let uid = found.map(|node| text(&node["metadata"]["uid"]));
+                let uid = found.map(|node| text(&node["metadata"]["uid"]).to_owned());
                 subject.node = Some(BoundObject { name: node.to_owned(), uid: uid.unwrap_or_default() });
             }
             subject.pod = Some(bound);

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use corten_api::apply::{Applied, ApplyError, Managers, Operation, conflicts};
 use corten_api::codec::{self, StrictErrors};
 use corten_api::field::FieldErrors;
+use corten_api::json::text;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::update::check_create_on_update;
-use crate::authz::Authorizer;
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::Request;
@@ -26,23 +26,17 @@ use crate::write::{Pipeline, Write, Written, check_identity};
 const ATTEMPTS: u32 = 8;
 
 /// Applies the configuration in the body to an object or one of its subresources.
-pub(super) async fn apply(
-    pipeline: &Pipeline,
-    authorizer: &Authorizer,
-    request: &Request,
-    target: &Target,
-) -> Result<Response, Status> {
+pub(super) async fn apply(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(http::header::ACCEPT))?;
     let (config, warnings) = configuration(request, target.kind.names())?;
     request.warnings.extend(warnings);
-    let (code, written) = write(pipeline, authorizer, request, target, &config).await?;
+    let (code, written) = write(pipeline, request, target, &config).await?;
     encode::object(pipeline.storage().clock(), request, format, &*target.kind, &written.object, code)
 }
 
 /// Applies a Scale to the replicas of its parent object.
 pub(crate) async fn apply_scale(
     pipeline: &Pipeline,
-    authorizer: &Authorizer,
     request: &Request,
     target: &Target,
     scale: &Names<'_>,
@@ -58,14 +52,10 @@ pub(crate) async fn apply_scale(
         }
     }
     if let Some(replicas) = checked["spec"]["replicas"].as_i64() {
-        if replicas < 0 {
-            let mut errs = FieldErrors::default();
-            errs.invalid("spec.replicas", replicas, "must be greater than or equal to 0");
-            return Err(Status::invalid(scale, target.name.as_deref().unwrap_or_default(), &errs));
-        }
+        check_replicas(scale, target, replicas)?;
         target.kind.set_scale(&mut config, replicas);
     }
-    write(pipeline, authorizer, request, target, &config).await.map(|(_, written)| written.object)
+    write(pipeline, request, target, &config).await.map(|(_, written)| written.object)
 }
 
 /// Decodes the apply configuration in a body, with its warnings.
@@ -113,7 +103,6 @@ fn configuration(request: &Request, names: &Names) -> Result<(Value, Warnings), 
 /// Applies to the object, creating it if it does not exist.
 async fn write(
     pipeline: &Pipeline,
-    authorizer: &Authorizer,
     request: &Request,
     target: &Target,
     config: &Value,
@@ -135,11 +124,7 @@ async fn write(
             let managers = managed_fields::take(&mut live);
             let Applied { mut object, managers } =
                 run(Some(&live).filter(|live| !is_placeholder(live)), Managers::from_stored(managers))?;
-            let metadata = meta::metadata(&mut object);
-            match &version {
-                Some(version) => drop(metadata.insert("resourceVersion".to_owned(), version.clone())),
-                None => drop(metadata.shift_remove("resourceVersion")),
-            }
+            meta::set(meta::metadata(&mut object), "resourceVersion", version.clone());
             Ok((finish(request, target, object, managers)?, Warnings::new()))
         };
         match pipeline.update(&write, &change).await {
@@ -147,7 +132,7 @@ async fn write(
             Err(status) if status.code == 404 && target.subresource.is_none() => {}
             Err(status) => return Err(status),
         }
-        check_create_on_update(authorizer, request, target, config)?;
+        check_create_on_update(pipeline, request, target, config)?;
         let Applied { object, managers } = run(None, Managers::default())?;
         let object = finish(request, target, object, managers)?;
         match pipeline.create(&write, object).await {
@@ -157,7 +142,7 @@ async fn write(
             Err(status) => return Err(status),
         }
     }
-    Err(Status::modified(kind.names(), target.name.as_deref().unwrap_or_default()))
+    Err(Status::modified(kind.names(), target.name()))
 }
 
 /// Validates the merged object, converts it to the storage version and sets its `managedFields`.
@@ -172,8 +157,7 @@ fn apply_error(problem: ApplyError, target: &Target, config: &Value) -> Status {
     match problem {
         ApplyError::Conflicts(list) => conflicts(&list),
         ApplyError::Invalid(why) => decode::refusal(codec::DecodeError(why), |why| {
-            let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-            let namespace = target.namespace.clone().unwrap_or_default();
+            let namespace = target.namespace();
             Status::bad_request(format!(
                 "failed to create typed patch object ({namespace}/{}; {}, Kind={}): {why}",
                 text(&config["metadata"]["name"]),
@@ -182,4 +166,13 @@ fn apply_error(problem: ApplyError, target: &Target, config: &Value) -> Status {
             ))
         }),
     }
+}
+
+/// Rejects a negative replica count in a `Scale`.
+pub(crate) fn check_replicas(scale: &Names, target: &Target, replicas: i64) -> Result<(), Status> {
+    let mut errs = FieldErrors::default();
+    if replicas < 0 {
+        errs.invalid("spec.replicas", replicas, "must be greater than or equal to 0");
+    }
+    Status::check_fields(scale, target.name(), &errs)
 }

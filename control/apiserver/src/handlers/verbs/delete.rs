@@ -10,7 +10,7 @@ use http::header::ACCEPT;
 use serde_json::{Value, json};
 
 use super::{options, read};
-use crate::authz::{self, Authorizer};
+use crate::authz::{self};
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::{Query, Request};
@@ -102,17 +102,12 @@ fn decode_options(request: &Request) -> Result<Value, Status> {
     Ok(value)
 }
 
-pub(crate) async fn delete(
-    pipeline: &Pipeline,
-    authorizer: &Authorizer,
-    request: &Request,
-    target: &Target,
-) -> Result<Response, Status> {
+pub(crate) async fn delete(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
     let options = request_options(request)?;
-    let name = target.name.as_deref().unwrap_or_default();
+    let name = target.name();
     if options.unreadable {
-        authz::authorize_verb(authorizer, &request.user, UNSAFE_DELETE_VERB, target)?;
+        authz::authorize_verb(&pipeline.admission().authorizer, &request.user, UNSAFE_DELETE_VERB, target)?;
     }
     request.warnings.extend(orphan_warnings(target, &options));
     let deleted = pipeline.delete(Write::from_request(request, target, Tracking::Untracked), &options).await?;
@@ -154,9 +149,8 @@ pub(crate) async fn delete_collection(
         let (namespace, name) = (metadata["namespace"].as_str(), metadata["name"].as_str().unwrap_or_default());
         let item = Target::object(&target.kind, namespace, name);
         match pipeline.delete(Write::from_request(request, &item, Tracking::Untracked), &options).await {
-            Ok(_) => {}
-            Err(status) if status.code == 404 => {}
-            Err(status) => return Err(status),
+            Err(status) if status.code != 404 => return Err(status),
+            _ => {}
         }
     }
     request.warnings.extend(orphan_warnings(target, &options));

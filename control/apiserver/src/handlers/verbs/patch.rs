@@ -12,7 +12,6 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::{Value, json};
 
 use super::apply::apply;
-use crate::authz::Authorizer;
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::Request;
@@ -24,14 +23,9 @@ use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{Pipeline, Write};
 
 /// Patches an object, or a subresource that is read and written as the whole object.
-pub(crate) async fn patch(
-    pipeline: &Pipeline,
-    authorizer: &Authorizer,
-    request: &Request,
-    target: &Target,
-) -> Result<Response, Status> {
+pub(crate) async fn patch(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     if request.is_apply() {
-        return apply(pipeline, authorizer, request, target).await;
+        return apply(pipeline, request, target).await;
     }
     let format = negotiate::accept(request.header(ACCEPT))?;
     let manager = FieldManager::from_request(request, target);

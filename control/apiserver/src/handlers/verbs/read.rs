@@ -185,23 +185,16 @@ async fn snapshot(
         Some(version_match) => version_match == "Exact",
         None => limited,
     };
-    match revision(request)? {
-        Some(version @ 1..) if exact => {
-            wait_for_revision(storage, version).await?;
-            store.snapshot_at(version).map_err(|error| match error {
-                RevisionError::Compacted { .. } => {
-                    Status::expired("The resourceVersion for the provided list is too old.")
-                }
-                error => revision_error(&error),
-            })
-        }
-        Some(version @ 1..) => {
-            wait_for_revision(storage, version).await?;
-            Ok(store.snapshot())
-        }
-        // Without a version, the request has passed the read barrier.
-        Some(0) | None => Ok(store.snapshot()),
+    // Without a version, the request has passed the read barrier.
+    let Some(version @ 1..) = revision(request)? else { return Ok(store.snapshot()) };
+    wait_for_revision(storage, version).await?;
+    if !exact {
+        return Ok(store.snapshot());
     }
+    store.snapshot_at(version).map_err(|error| match error {
+        RevisionError::Compacted { .. } => Status::expired("The resourceVersion for the provided list is too old."),
+        error => revision_error(&error),
+    })
 }
 
 /// Returns the error for a continue token whose revision is unavailable.

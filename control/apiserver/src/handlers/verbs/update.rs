@@ -8,7 +8,7 @@ use http::StatusCode;
 use http::header::ACCEPT;
 use serde_json::Value;
 
-use crate::authz::{self, Authorizer};
+use crate::authz::{self};
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::Request;
@@ -19,12 +19,7 @@ use crate::write::managed_fields::{FieldManager, Tracking};
 use crate::write::{Pipeline, Write, check_identity};
 
 /// Replaces an object, or a subresource that is read and written as the whole object.
-pub(crate) async fn update(
-    pipeline: &Pipeline,
-    authorizer: &Authorizer,
-    request: &Request,
-    target: &Target,
-) -> Result<Response, Status> {
+pub(crate) async fn update(pipeline: &Pipeline, request: &Request, target: &Target) -> Result<Response, Status> {
     let format = negotiate::accept(request.header(ACCEPT))?;
     let mut object = decode::stored_object(request, &*target.kind)?;
     let replace = |old: &Value| {
@@ -40,7 +35,7 @@ pub(crate) async fn update(
     let (code, written) = match pipeline.update(&write, &replace).await {
         Ok(written) => (StatusCode::OK, written),
         Err(status) if status.code == 404 && target.subresource.is_none() && target.kind.creates_on_update() => {
-            check_create_on_update(authorizer, request, target, &object)?;
+            check_create_on_update(pipeline, request, target, &object)?;
             meta::metadata(&mut object).shift_remove("resourceVersion");
             (StatusCode::CREATED, pipeline.create(&write, object).await?)
         }
@@ -76,13 +71,13 @@ fn check_version(kind: &dyn AnyKind, object: &Value) -> Result<(), Status> {
 
 /// Checks whether an update or apply that found no object may create it.
 pub(super) fn check_create_on_update(
-    authorizer: &Authorizer,
+    pipeline: &Pipeline,
     request: &Request,
     target: &Target,
     object: &Value,
 ) -> Result<(), Status> {
     check_identity(target, object)?;
-    authz::authorize_create(authorizer, &request.user, target)?;
+    authz::authorize_verb(&pipeline.admission().authorizer, &request.user, "create", target)?;
     // A UID refers to one particular object, such as a Lease that has since been deleted.
     let Some(uid) = object["metadata"]["uid"].as_str().filter(|uid| !["", "0"].contains(uid)) else { return Ok(()) };
     let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_kinds::KindRef;
-use corten_store::{Entry, Event, Interest, Revision, RevisionError, Watch};
+use corten_store::{Entry, Event, Interest, Revision, Watch};
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use http::{HeaderValue, StatusCode};
@@ -214,13 +214,6 @@ struct InitialEvents {
     sends_end_bookmark: bool,
 }
 
-enum Wakeup {
-    Events(Arc<[Event]>),
-    End(Option<RevisionError>),
-    Timeout,
-    Bookmark,
-}
-
 impl WatchStream {
     /// Returns the next chunk; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
@@ -238,23 +231,18 @@ impl WatchStream {
             }
             let watch = self.watch.as_mut()?;
             let retired = OptionFuture::from(self.retired.as_ref().map(CancellationToken::cancelled));
-            let wakeup = tokio::select! {
+            tokio::select! {
                 biased;
-                () = self.stopping.cancelled() => Wakeup::End(None),
-                events = watch.next() => events.map_or_else(|error| Wakeup::End(Some(error)), Wakeup::Events),
-                Some(()) = retired => Wakeup::End(None),
-                () = tokio::time::sleep_until(self.end) => Wakeup::Timeout,
-                () = tokio::time::sleep_until(self.next_bookmark), if self.bookmarks => Wakeup::Bookmark,
-            };
-            match wakeup {
-                Wakeup::Events(events) => self.changes(&events),
-                Wakeup::End(None) => self.watch = None,
-                Wakeup::End(Some(error)) => self.error(&revision_error(&error)),
-                Wakeup::Timeout => self.time_out(),
-                Wakeup::Bookmark => {
-                    let progress = watch.progress();
+                () = self.stopping.cancelled() => self.watch = None,
+                events = watch.next() => match events {
+                    Ok(events) => self.changes(&events),
+                    Err(error) => self.error(&revision_error(&error)),
+                },
+                Some(()) = retired => self.watch = None,
+                () = tokio::time::sleep_until(self.end) => self.time_out(),
+                () = tokio::time::sleep_until(self.next_bookmark), if self.bookmarks => {
                     self.next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
-                    self.events.bookmark(progress, false);
+                    self.events.bookmark(watch.progress(), false);
                 }
             }
         }

@@ -11,14 +11,13 @@ use http::header::ACCEPT;
 use serde_json::{Value, json};
 
 use super::Handlers;
-use super::components::{self, Components};
+use super::components::{self};
 use super::subresources::binding;
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::Request;
 use crate::http::response::Response;
 use crate::http::route::Target;
-use crate::storage::Storage;
 use crate::storage::filter::Filter;
 use crate::write::Pipeline;
 
@@ -28,14 +27,13 @@ pub(super) async fn route(
     target: &Target,
     verb: &str,
 ) -> Result<Response, Status> {
-    let (storage, components) = (handlers.pipeline.storage(), &handlers.health.components);
     let names = target.kind.names();
     match (names.group, names.plural, verb) {
         ("", "bindings", "create") => bind(&handlers.pipeline, request, target).await,
-        ("", "componentstatuses", "get") => component(storage, components, request, target).await,
-        ("", "componentstatuses", "list") => all_components(storage, components, request, target).await,
+        ("", "componentstatuses", "get") => component(handlers, request, target).await,
+        ("", "componentstatuses", "list") => all_components(handlers, request, target).await,
         (resource_metrics::GROUP, _, _) => {
-            resource_metrics::serve(storage, &*handlers.dialer, request, target, verb).await
+            resource_metrics::serve(handlers.pipeline.storage(), &*handlers.dialer, request, target, verb).await
         }
         ("authentication.k8s.io" | "authorization.k8s.io", _, "create") => review(handlers, request, target).await,
         _ => Err(Status::method_not_allowed()),
@@ -76,29 +74,22 @@ async fn bind(pipeline: &Pipeline, request: &Request, target: &Target) -> Result
     binding::bind(pipeline, request, &pod, body).await
 }
 
-async fn component(
-    storage: &Storage,
-    components: &Components,
-    request: &Request,
-    target: &Target,
-) -> Result<Response, Status> {
+async fn component(handlers: &Handlers, request: &Request, target: &Target) -> Result<Response, Status> {
+    let storage = handlers.pipeline.storage();
     let format = negotiate::accept(request.header(ACCEPT))?;
-    let name = target.name.as_deref().unwrap_or_default();
-    let checked = components.check(storage.store()).await.into_iter().find(|checked| checked.name == name);
+    let name = target.name();
+    let checked =
+        handlers.health.components.check(storage.store()).await.into_iter().find(|checked| checked.name == name);
     let checked = checked.ok_or_else(|| Status::not_found(target.kind.names(), name))?;
     let bytes = component_status(&checked).to_string().into();
     encode::object(storage.clock(), request, format, &*target.kind, &bytes, StatusCode::OK)
 }
 
-async fn all_components(
-    storage: &Storage,
-    components: &Components,
-    request: &Request,
-    target: &Target,
-) -> Result<Response, Status> {
+async fn all_components(handlers: &Handlers, request: &Request, target: &Target) -> Result<Response, Status> {
+    let storage = handlers.pipeline.storage();
     let format = negotiate::accept(request.header(ACCEPT))?;
     let filter = Filter::parse(&target.kind, &request.query)?;
-    let checked = components.check(storage.store()).await;
+    let checked = handlers.health.components.check(storage.store()).await;
     let all = checked.iter().map(|checked| Bytes::from(component_status(checked).to_string()));
     let items: Vec<Bytes> = all.filter(|item| filter.matches(item)).collect();
     encode::list(storage.clock(), None, request, format, target, &items, &json!({}))

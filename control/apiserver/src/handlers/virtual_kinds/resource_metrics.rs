@@ -85,7 +85,7 @@ pub(crate) async fn serve(
         return encode::list(storage.clock(), None, request, format, target, &items, &json!({}));
     }
     let names = if of_nodes { &NODE_METRICS } else { &POD_METRICS };
-    let item = items.first().ok_or_else(|| Status::not_found(names, target.name.as_deref().unwrap_or_default()))?;
+    let item = items.first().ok_or_else(|| Status::not_found(names, target.name()))?;
     encode::object(storage.clock(), request, format, &*target.kind, item, StatusCode::OK)
 }
 

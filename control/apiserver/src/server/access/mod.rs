@@ -15,6 +15,7 @@ use std::sync::Arc;
 use corten_admin_api::Route;
 use corten_admin_api::routes::{REMOVE_NODE, USERS};
 use corten_admin_api::users::{Action, Change, NodeRemoval, Outcome, User};
+use corten_api::json::name as name_of;
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use corten_pki::Pki;
@@ -30,7 +31,7 @@ use crate::authn::revocation::REVOKED;
 use crate::authn::user_token::{self, STORED_USERS, StoredUser};
 use crate::handlers::documents::RouteRequest;
 use crate::identity::Identity;
-use crate::storage::{self, Storage};
+use crate::storage::{self, Storage, objects};
 
 /// The field manager of the objects that these routes write.
 const MANAGER: &str = "corten";
@@ -73,8 +74,7 @@ impl Server {
                 // A task, because a change should not stop halfway if its client goes away.
                 let task = tokio::spawn(async move {
                     let server = server.ok_or_else(Status::no_such_path)?;
-                    let snapshot =
-                        server.handlers.pipeline.storage().store().read().await.map_err(storage::unavailable)?;
+                    let snapshot = server.storage().store().read().await.map_err(storage::unavailable)?;
                     let caller = request.user.clone();
                     let operation = Operation {
                         servers: servers(&snapshot),
@@ -155,7 +155,7 @@ impl Operation {
     }
 
     fn storage(&self) -> &Storage {
-        self.server.handlers.pipeline.storage()
+        self.server.storage()
     }
 
     fn now(&self) -> Timestamp {
@@ -230,21 +230,6 @@ async fn commit(
 ) -> Result<bool, Status> {
     let compare = unchanged.into_iter().collect::<Result<_, _>>().map_err(storage::unavailable)?;
     Ok(matches!(storage.transact(Txn { compare, then }).await?, corten_store::Outcome::Committed { .. }))
-}
-
-/// Returns the objects of a resource that match.
-fn objects(
-    snapshot: &Snapshot,
-    resource: &str,
-    namespace: Option<&str>,
-    matches: impl Fn(&Value) -> bool,
-) -> Vec<Value> {
-    let prefix = storage::prefix(resource, namespace);
-    snapshot.prefix(&prefix).filter_map(|(_, entry)| storage::decode(entry).ok()).filter(matches).collect()
-}
-
-fn name_of(object: &Value) -> &str {
-    object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
 fn conflict(message: impl Into<String>) -> Status {

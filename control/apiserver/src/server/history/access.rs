@@ -40,8 +40,7 @@ impl<'a> Access<'a> {
             return *decision;
         }
         let may_read_in = |namespace| {
-            let (group, resource, name) = (header.group, header.resource, header.name.into());
-            let resource = Resource { group, resource, namespace, name, ..Resource::default() };
+            let resource = Resource::new(header.group, header.resource, namespace, header.name);
             let allows = |verb| self.authorizer.allows(self.user, &Attributes::for_resource(verb, resource.clone()));
             allows("get") || allows("list")
         };

@@ -66,9 +66,8 @@ impl Filter {
             namespace: text("namespace"),
             name: text("name"),
             before: query.get("before").map(|text| parse_revision("before", text)).transpose()?,
-            revision: None,
-            deleted_with: None,
             limit,
+            ..Self::default()
         })
     }
 
@@ -97,7 +96,7 @@ impl Filter {
     /// Rejects a request for one object that the user may not read, whose history would otherwise look empty.
     fn authorize(&self, server: &Server, user: &Identity) -> Result<(), Status> {
         let (Some((group, plural)), Some(name)) = (&self.resource, &self.name) else { return Ok(()) };
-        let kinds = server.handlers.pipeline.storage().kinds();
+        let kinds = server.storage().kinds();
         let Some(kind) = kinds.all().find(|kind| kind.names().group == group && kind.names().plural == plural) else {
             return Ok(());
         };
@@ -119,7 +118,7 @@ impl History {
         let (servers, call) = (self.servers(server).await, Call { user: user.clone(), action: Action::List(filter) });
         let pages = join_all(servers.iter().map(|peer| self.call(server, peer, &call))).await;
         let (mut items, mut gaps, mut errors, mut complete_from) = (Vec::new(), Vec::new(), Vec::new(), 0);
-        let has_copies = self.journal.is_ok() && copies::is_enabled(server.handlers.pipeline.storage().store());
+        let has_copies = self.journal.is_ok() && copies::is_enabled(server.storage().store());
         for (peer, page) in servers.iter().zip(pages) {
             match page.and_then(|page| serde_json::from_value::<LocalPage>(page).map_err(Status::internal)) {
                 Ok(page) => {
@@ -158,7 +157,7 @@ impl History {
         user: &Identity,
         filter: Filter,
     ) -> Result<LocalPage, Status> {
-        let kinds = server.handlers.pipeline.storage().kinds();
+        let kinds = server.storage().kinds();
         self.scan(server, user, filter, move |page, _| render(&kinds, page)).await
     }
 
@@ -174,7 +173,7 @@ impl History {
         let journal = self.journal.clone().map_err(unavailable)?;
         let permit = Arc::clone(&self.scans).acquire_owned().await.map_err(Status::internal)?;
         let (authorizer, user) = (Arc::clone(&server.handlers.authorizer), user.clone());
-        let snapshot = server.handlers.pipeline.storage().snapshot();
+        let snapshot = server.storage().snapshot();
         let scan = move || {
             let (_permit, mut access) = (permit, Access::new(&authorizer, &user, snapshot));
             let has_hidden = Cell::new(false);

@@ -58,7 +58,7 @@ impl Server {
     /// Opens the journal, which records all later writes, and serves the history. If the journal cannot be opened, the
     /// server runs without it, and every query says so.
     pub async fn start_history(self: &Arc<Self>, config: HistoryConfig) {
-        let storage = self.handlers.pipeline.storage();
+        let storage = self.storage();
         let (revision, now) = (storage.store().revision(), storage.clock().now());
         let journal = match config.journal {
             None => Err("it records no history, because its --history-size is 0".to_owned()),
@@ -109,7 +109,7 @@ impl Server {
 impl History {
     async fn serve(&self, server: &Arc<Server>, request: &RouteRequest) -> Result<Value, Status> {
         let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
-        server.handlers.pipeline.storage().store().read_barrier().await.map_err(storage::unavailable)?;
+        server.storage().store().read_barrier().await.map_err(storage::unavailable)?;
         match (path.as_slice(), &request.method) {
             ([], &Method::GET) => self.list(server, &request.user, Filter::parse(&request.query)?).await,
             ([revision, "undo"], &Method::POST) => {

@@ -89,7 +89,7 @@ impl Restoration<'_> {
 
     async fn restore(&self, record: &Arc<Found>) -> Result<Outcome, Status> {
         let header = &record.header;
-        let storage = self.server.handlers.pipeline.storage();
+        let storage = self.server.storage();
         self.authorize(header)?;
         let old = read(record).await?;
         let mut object = write::restorable(&storage.kinds(), &storage.snapshot(), header, &old);
@@ -120,7 +120,7 @@ impl Restoration<'_> {
     }
 
     fn authorize(&self, header: &Header) -> Result<(), Status> {
-        let kinds = self.server.handlers.pipeline.storage().kinds();
+        let kinds = self.server.storage().kinds();
         let kind = kinds.find(&header.group, &header.version, &header.resource);
         let kind = kind.ok_or_else(|| Status::failure(409, "Conflict", write::not_served(header)))?;
         let target = Target::object(kind, Some(self.namespace), &header.name);
@@ -170,7 +170,7 @@ impl Restoration<'_> {
                 owner["uid"] = uid.as_str().into();
             }
         }
-        let storage = self.server.handlers.pipeline.storage();
+        let storage = self.server.storage();
         let object = write::restorable(&storage.kinds(), &storage.snapshot(), &record.header, &old);
         let Some(owners) = object["metadata"].get("ownerReferences") else { return Ok(()) };
         self.send(Method::PATCH, &record.header, &json!({"metadata": {"ownerReferences": owners}})).await.map(drop)
@@ -186,14 +186,14 @@ impl Restoration<'_> {
     }
 
     fn exists(&self, header: &Header) -> bool {
-        let storage = self.server.handlers.pipeline.storage();
+        let storage = self.server.storage();
         storage.kinds().find(&header.group, &header.version, &header.resource).is_some_and(|kind| {
             storage.snapshot().get(&storage::key(kind.storage(), Some(self.namespace), &header.name)).is_some()
         })
     }
 
     fn has_claim(&self, name: &str) -> bool {
-        let snapshot = self.server.handlers.pipeline.storage().snapshot();
+        let snapshot = self.server.storage().snapshot();
         let claim = storage::find::<Value>(&snapshot, CLAIMS, Some(self.namespace), name);
         claim.ok().flatten().is_some_and(|claim| !is_terminating(&claim))
     }

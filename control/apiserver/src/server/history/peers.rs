@@ -55,7 +55,7 @@ pub(super) struct Peer {
 impl History {
     /// Returns this server, the other members of the store, and the live servers that share an external etcd.
     pub(super) async fn servers(&self, server: &Server) -> Vec<Peer> {
-        let members = server.handlers.pipeline.storage().store().peers().await;
+        let members = server.storage().store().peers().await;
         let others: Vec<(String, IpAddr)> = if members.is_empty() {
             let others = server.servers().into_iter().filter(|address| *address != server.handlers.address.ip());
             others.map(|address| (address.to_string(), address)).collect()

@@ -126,7 +126,7 @@ impl History {
         header: &Header,
         old: &Value,
     ) -> Result<Value, Status> {
-        let storage = server.handlers.pipeline.storage();
+        let storage = server.storage();
         let revision = storage.store().revision();
         let current = storage::find::<Value>(&storage.snapshot(), "namespaces", None, &header.name)?;
         // Checked first, because the journal has all its objects only once it is gone.
@@ -169,7 +169,7 @@ async fn attempt(
     header: &Header,
     (old, new): (&Value, &Value),
 ) -> Result<Result<Value, Status>, Status> {
-    let storage = server.handlers.pipeline.storage();
+    let storage = server.storage();
     let (kinds, snapshot, name) = (storage.kinds(), storage.snapshot(), describe(header));
     let kind = kinds
         .find(&header.group, &header.version, &header.resource)
