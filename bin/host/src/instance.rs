@@ -143,11 +143,8 @@ pub(crate) struct ClusterProcess {
 /// Returns the cluster process that holds the lock in `run_dir`, if any.
 pub(crate) fn find(run_dir: &Path) -> anyhow::Result<Option<ClusterProcess>> {
     let path: PathBuf = run_dir.join(PID_FILE);
-    let mut file = match OpenOptions::new().read(true).write(true).open(&path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("cannot open {}", path.display())),
-    };
+    let file = corten_base::if_found(OpenOptions::new().read(true).write(true).open(&path));
+    let Some(mut file) = file.with_context(|| format!("cannot open {}", path.display()))? else { return Ok(None) };
     if !has_owner(&file) {
         return Ok(None);
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use bytes::Bytes;
+use corten_base::if_found;
 use futures::TryStreamExt;
 use object_store::aws::AmazonS3;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -77,7 +78,7 @@ impl Objects {
     /// Reads a file, or the part of a range that it has. `None` if it does not exist.
     pub fn get(&self, name: &str, range: Option<Range<u64>>) -> anyhow::Result<Option<Bytes>> {
         match &self.storage {
-            Storage::Directory(root) => optional(read(&root.join(name), range)).map_err(Into::into),
+            Storage::Directory(root) => if_found(read(&root.join(name), range)).map_err(Into::into),
             Storage::Bucket(bucket) => bucket.request(name, async |client, path| {
                 let read = match range {
                     Some(range) => client.get_range(path, range).await,
@@ -180,24 +181,17 @@ fn read(path: &Path, range: Option<Range<u64>>) -> io::Result<Bytes> {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    optional(fs::remove_file(path))?.and(path.parent()).map_or(Ok(()), corten_base::sync_dir)
+    if_found(fs::remove_file(path))?.and(path.parent()).map_or(Ok(()), corten_base::sync_dir)
 }
 
 fn list(dir: &Path, files: &mut Vec<(String, u64)>) -> io::Result<()> {
-    for entry in optional(fs::read_dir(dir))?.into_iter().flatten() {
+    for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
         let entry = entry?;
-        match optional(entry.metadata())? {
+        match if_found(entry.metadata())? {
             Some(metadata) if metadata.is_dir() => list(&entry.path(), files)?,
             Some(metadata) => files.push((entry.file_name().to_string_lossy().into_owned(), metadata.len())),
             None => {}
         }
     }
     Ok(())
-}
-
-fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }

@@ -19,6 +19,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use corten_base::if_found;
 use corten_base::sync_dir;
 use corten_image::{BlobWriter, ImageStore, Lease, REGISTRY_LEASE_PREFIX};
 
@@ -85,13 +86,13 @@ impl Repository {
             return Ok(self.link(|lease| lease.add_blob(digest.as_str()))?.is_some());
         }
         let path = self.dir.with_file_name(directory_name(source)).join(BLOBS).join(digest.as_str());
-        Ok(none_if_missing(self.link_file(&path, digest))?.is_some())
+        Ok(if_found(self.link_file(&path, digest))?.is_some())
     }
 
     /// Opens a blob of this repository.
     pub(crate) fn blob(&self, digest: &Digest) -> Result<Option<File>> {
         if !digest.is_sha256() {
-            return Ok(none_if_missing(File::open(self.blob_path(digest)))?);
+            return Ok(if_found(File::open(self.blob_path(digest)))?);
         }
         if !self.lease()?.is_some_and(|lease| lease.has_blob(digest.as_str())) {
             return Ok(None);
@@ -140,7 +141,7 @@ impl Repository {
             Reference::Tag(tag) => self.resolve(tag)?,
         };
         let Some(digest) = digest else { return Ok(None) };
-        let Some(media_type) = none_if_missing(fs::read_to_string(self.manifest_path(&digest)))? else {
+        let Some(media_type) = if_found(fs::read_to_string(self.manifest_path(&digest)))? else {
             return Ok(None);
         };
         let missing = || Code::Unknown.error(format!("the content of {digest} is missing; push it again"));
@@ -177,7 +178,7 @@ impl Repository {
 
     /// Returns when a manifest last lost a tag, if it did so after its last push.
     pub(crate) fn untagged_at(&self, digest: &Digest) -> Result<Option<SystemTime>> {
-        Ok(none_if_missing(self.untagged_path(digest).metadata().and_then(|metadata| metadata.modified()))?)
+        Ok(if_found(self.untagged_path(digest).metadata().and_then(|metadata| metadata.modified()))?)
     }
 
     /// Stores a manifest whose blobs and children have been checked.
@@ -263,7 +264,7 @@ impl Repository {
     pub(crate) fn remove_if_empty(&self) -> Result<()> {
         if self.blobs()?.is_empty() && self.manifest_digests()?.is_empty() {
             self.store.leases().release(&self.lease_name())?;
-            none_if_missing(fs::remove_dir_all(&self.dir))?;
+            if_found(fs::remove_dir_all(&self.dir))?;
         }
         Ok(())
     }
@@ -308,7 +309,7 @@ impl Repository {
     }
 
     pub(crate) fn resolve(&self, tag: &Tag) -> Result<Option<Digest>> {
-        let digest = none_if_missing(fs::read_to_string(self.tag_path(tag)))?;
+        let digest = if_found(fs::read_to_string(self.tag_path(tag)))?;
         Ok(digest.and_then(|digest| Digest::parse(&digest).ok()))
     }
 
@@ -349,7 +350,7 @@ fn directory_name(name: &Name) -> String {
 
 /// Removes a file durably. Returns whether it existed.
 fn remove(path: &Path) -> Result<bool> {
-    let existed = none_if_missing(fs::remove_file(path))?.is_some();
+    let existed = if_found(fs::remove_file(path))?.is_some();
     path.parent().filter(|_| existed).map_or(Ok(()), sync_dir)?;
     Ok(existed)
 }
@@ -357,16 +358,9 @@ fn remove(path: &Path) -> Result<bool> {
 /// Returns the sorted entries of a directory that `parse` accepts; none if it does not exist.
 fn entries<T: Ord>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
     let mut parsed = Vec::new();
-    for entry in none_if_missing(fs::read_dir(dir))?.into_iter().flatten() {
+    for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
         parsed.extend(entry?.file_name().to_str().and_then(&parse));
     }
     parsed.sort();
     Ok(parsed)
-}
-
-fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
 }

@@ -169,10 +169,8 @@ pub(crate) fn is_name(path: &Path) -> bool {
 /// Returns the sorted names in a directory; none if it does not exist.
 pub(crate) fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
     let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
-    let mut names: Vec<String> = match fs::read_dir(dir).and_then(|entries| entries.map(name).collect()) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        names => names.with_context(|| format!("cannot read {}", dir.display()))?,
-    };
+    let names = corten_base::if_found(fs::read_dir(dir).and_then(|entries| entries.map(name).collect()));
+    let mut names: Vec<String> = names.with_context(|| format!("cannot read {}", dir.display()))?.unwrap_or_default();
     names.sort();
     Ok(names)
 }

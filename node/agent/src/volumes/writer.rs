@@ -29,7 +29,7 @@ pub(crate) fn write(volume: &Path, payload: &Payload, stamp: &str, group: Option
         let dir = format!("..{stamp}");
         write_dir(&volume.join(&dir), payload, group)?;
         let new_data = volume.join(NEW_DATA);
-        ignore(io::ErrorKind::NotFound, fs::remove_file(&new_data))?;
+        corten_base::if_found(fs::remove_file(&new_data))?;
         symlink(&dir, &new_data)?;
         fs::rename(&new_data, &data)?;
     }
@@ -101,7 +101,7 @@ fn update_links(volume: &Path, inner: &Path) -> io::Result<()> {
         if kind.is_dir() {
             update_links(volume, &path)?;
         } else if kind.is_symlink() && !entry.path().exists() {
-            ignore(io::ErrorKind::NotFound, fs::remove_file(entry.path()))?;
+            corten_base::if_found(fs::remove_file(entry.path()))?;
         }
     }
     Ok(())

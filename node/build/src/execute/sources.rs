@@ -157,9 +157,8 @@ impl Build {
 
 fn read_ignore_file(context: &Tree) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
-    match open_file(context, Path::new(IGNORE_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        file => drop(file?.take(MAX_DOCKERFILE_BYTES as u64 + 1).read_to_end(&mut content)?),
+    if let Some(file) = corten_base::if_found(open_file(context, Path::new(IGNORE_FILE)))? {
+        file.take(MAX_DOCKERFILE_BYTES as u64 + 1).read_to_end(&mut content)?;
     }
     Ok(content)
 }
