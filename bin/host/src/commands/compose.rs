@@ -36,8 +36,7 @@ impl ComposeHost<'_> {
 #[async_trait(?Send)]
 impl Host for ComposeHost<'_> {
     fn node_name(&self) -> Option<String> {
-        let host_name = || rustix::system::uname().nodename().to_string_lossy().to_lowercase();
-        Some(self.settings().map_or_else(host_name, |settings| settings.node.name))
+        Some(self.settings().map_or_else(crate::address::node_name, |settings| settings.node.name))
     }
 
     async fn connect(&self) -> anyhow::Result<Connection> {

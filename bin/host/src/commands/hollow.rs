@@ -1,7 +1,6 @@
 //! `corten hollow`.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
@@ -59,12 +58,11 @@ fn parse_bytes(text: &str) -> Result<i64, String> {
     Some(quantity.units()).filter(|bytes| *bytes > 0).ok_or_else(|| "it must be greater than zero".to_owned())
 }
 
-pub(super) fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
+pub(super) fn run(arguments: Arguments) -> anyhow::Result<()> {
     logging::start(&arguments.log, None)?;
     descriptors::raise_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(serve(arguments))?;
-    Ok(ExitCode::SUCCESS)
+    runtime.block_on(serve(arguments))
 }
 
 async fn serve(arguments: Arguments) -> anyhow::Result<()> {

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use corten_admin_api::config::Scope;
@@ -29,7 +28,7 @@ pub(super) struct Arguments {
     flags: Values,
 }
 
-pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     preflight::check_privileges()?;
     ensure!(
         arguments.no_start || systemd::is_running(),
@@ -70,14 +69,14 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         eprintln!("note: the service does not inherit this shell's proxy variables; it reads /etc/default/corten");
     }
     if arguments.no_start {
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
     if let Some(running) = running {
         running.stop()?;
     }
     systemd::restart()?;
     say!("{}", report::summary(settings, &control::query(&settings.paths.run_dir, node_problems)?));
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn write_layers(flags: &Values) -> anyhow::Result<()> {

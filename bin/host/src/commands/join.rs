@@ -2,7 +2,6 @@
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, ensure};
 use corten_api::ip_family::IpFamily;
@@ -50,23 +49,15 @@ fn hide_server_option(option: clap::Arg) -> clap::Arg {
     option.hide(is_for_server)
 }
 
-pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let token = arguments.token()?;
     preflight::check_privileges()?;
     let mut layers = Layers::load(&arguments.flags)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let Arguments { url, force, .. } = arguments;
     match arguments.server {
-        true => {
-            runtime.block_on(Box::pin(super::join_server::join(
-                &mut layers,
-                &arguments.url,
-                token.as_ref(),
-                arguments.force,
-            )))?;
-        }
-        false => runtime.block_on(join(&mut layers, &arguments.url, token.as_ref(), arguments.force))?,
+        true => corten_cli::block_on(Box::pin(super::join_server::join(&mut layers, url, token.as_ref(), *force)))?,
+        false => corten_cli::block_on(join(&mut layers, url, token.as_ref(), *force))?,
     }
-    runtime.shutdown_background();
     let mut flags = arguments.flags.clone();
     flags.0.extend(layers.detected.0);
     // A new program image, so that the token is not in the arguments of the long-running process.

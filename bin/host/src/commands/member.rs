@@ -1,7 +1,5 @@
 //! `corten member`. Only `recover` works on this machine's files.
 
-use std::process::ExitCode;
-
 use anyhow::ensure;
 use corten_base::Clock;
 use corten_cli::ClusterDirs;
@@ -25,12 +23,11 @@ pub(super) enum Member {
     },
 }
 
-pub(super) fn run(command: &Member) -> anyhow::Result<ExitCode> {
+pub(super) fn run(command: &Member) -> anyhow::Result<()> {
     match command {
         Member::Client(command) => corten_cli::member::run(command, &ThisMachine),
         Member::Recover { dirs, force } => recover(dirs, *force),
-    }?;
-    Ok(ExitCode::SUCCESS)
+    }
 }
 
 fn recover(dirs: &ClusterDirs, force: bool) -> anyhow::Result<()> {

@@ -74,24 +74,25 @@ impl Command {
         // A stricter inherited umask would make volumes and /etc/hosts unreadable in non-root containers.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         match self {
-            Self::Up(arguments) => up::run(&arguments),
-            Self::Join(arguments) => join::run(&arguments),
-            Self::Member(member) => member::run(&member),
-            Self::Backup(backup) => backup::run(&backup),
-            Self::Volume(volume) => volume::run(&volume),
-            Self::Snapshot(snapshot) => snapshot::run(&snapshot),
-            Self::Store(store) => store::run(&store),
-            Self::Doctor(arguments) => doctor::run(&arguments),
-            Self::Install(arguments) => install::run(&arguments),
-            Self::Uninstall => uninstall::run(),
-            Self::Status(arguments) => status::run(&arguments),
-            Self::Down(arguments) => down::run(&arguments).map(|()| ExitCode::SUCCESS),
-            Self::Shutdown(arguments) => shutdown::run(&arguments),
-            Self::Reset(arguments) => reset::run(&arguments),
-            Self::Hollow(arguments) => hollow::run(arguments),
-            Self::Image(image) => image::run(image),
-            Self::Compose(command) => compose::run(&command),
-            Self::Oci(arguments) => oci::run(*arguments),
+            Self::Up(arguments) => return up::run(&arguments),
+            Self::Store(store) => return store::run(&store),
+            Self::Doctor(arguments) => return doctor::run(&arguments),
+            Self::Status(arguments) => return status::run(&arguments),
+            Self::Reset(arguments) => return reset::run(&arguments),
+            Self::Image(image) => return image::run(image),
+            Self::Compose(command) => return compose::run(&command),
+            Self::Oci(arguments) => return oci::run(*arguments),
+            Self::Join(arguments) => join::run(&arguments)?,
+            Self::Member(member) => member::run(&member)?,
+            Self::Backup(backup) => backup::run(&backup)?,
+            Self::Volume(volume) => volume::run(&volume)?,
+            Self::Snapshot(snapshot) => snapshot::run(&snapshot)?,
+            Self::Install(arguments) => install::run(&arguments)?,
+            Self::Uninstall => uninstall::run()?,
+            Self::Down(arguments) => down::run(&arguments)?,
+            Self::Shutdown(arguments) => shutdown::run(&arguments)?,
+            Self::Hollow(arguments) => hollow::run(arguments)?,
         }
+        Ok(ExitCode::SUCCESS)
     }
 }

@@ -268,9 +268,8 @@ fn create(bundles: &Bundles, arguments: Create) -> anyhow::Result<i32> {
 
 impl ProcessArguments {
     fn into_options(self) -> ProcessOptions {
-        let Self { pid_file: _, console_socket, preserve_fds, no_new_keyring } = self;
-        let (console, descriptors, keeps_keys) = (console_socket, preserve_fds, no_new_keyring);
-        ProcessOptions { console, descriptors, no_new_keyring: keeps_keys, no_pivot: false }
+        let Self { pid_file: _, console_socket: console, preserve_fds: descriptors, no_new_keyring } = self;
+        ProcessOptions { console, descriptors, no_new_keyring, no_pivot: false }
     }
 }
 

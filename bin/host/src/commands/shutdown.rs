@@ -1,7 +1,5 @@
 //! `corten shutdown`.
 
-use std::process::ExitCode;
-
 use anyhow::bail;
 use corten_cli::ClusterDirs;
 use corten_config::Settings;
@@ -15,7 +13,7 @@ pub(super) struct Arguments {
     dirs: ClusterDirs,
 }
 
-pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+pub(super) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let (data_dir, run_dir) = machine::directories(&arguments.dirs)?;
     let running = instance::find(&run_dir)?;
     if let Some(running) = &running {
@@ -27,5 +25,5 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         bail!("{orphans} {why}: `corten down` stops the remaining pods");
     }
     say!("{}", if running.is_some() { "all pods have ended" } else { "no cluster was running" });
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

@@ -1,19 +1,18 @@
 //! `corten uninstall`.
 
 use std::path::Path;
-use std::process::ExitCode;
 
 use super::down;
 use super::install::LOCAL_EXECUTABLE;
 use crate::preflight;
 use crate::systemd::{self, SERVICE, SHUTDOWN_SERVICE};
 
-pub(super) fn run() -> anyhow::Result<ExitCode> {
+pub(super) fn run() -> anyhow::Result<()> {
     preflight::check_privileges()?;
     systemd::check_ownership()?;
     if !systemd::is_installed() {
         say!("{SERVICE} is not installed: nothing was changed.");
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
     down::run(&down::Arguments::default())?;
     if systemd::is_running() {
@@ -25,5 +24,5 @@ pub(super) fn run() -> anyhow::Result<ExitCode> {
     if Path::new(LOCAL_EXECUTABLE).exists() {
         say!("To remove the program afterwards, delete {LOCAL_EXECUTABLE}.");
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

@@ -1,7 +1,5 @@
 //! `corten volume`.
 
-use std::process::ExitCode;
-
 use anyhow::ensure;
 use corten_cli::{Output, printable};
 use corten_config::Values;
@@ -56,7 +54,7 @@ pub(super) enum Volume {
     },
 }
 
-pub(super) fn run(command: &Volume) -> anyhow::Result<ExitCode> {
+pub(super) fn run(command: &Volume) -> anyhow::Result<()> {
     let (Volume::Ls { server, .. } | Volume::Move { server, .. } | Volume::Accept { server, .. }) = command;
     let cluster = Server::load(server, &Values::default())?.cluster()?;
     match command {
@@ -72,5 +70,5 @@ pub(super) fn run(command: &Volume) -> anyhow::Result<ExitCode> {
             })?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

@@ -3,8 +3,6 @@
 pub(super) mod access;
 mod restore;
 
-use std::process::ExitCode;
-
 use anyhow::Context;
 use corten_cli::{Output, control};
 use corten_cluster_backup::{Access, Cluster, Retention};
@@ -67,7 +65,7 @@ pub(super) struct Pin {
     repository: RepositoryArguments,
 }
 
-pub(super) fn run(command: &Backup) -> anyhow::Result<ExitCode> {
+pub(super) fn run(command: &Backup) -> anyhow::Result<()> {
     match command {
         Backup::Create { repository, pin, scheduled } => {
             let run = || {
@@ -102,7 +100,7 @@ pub(super) fn run(command: &Backup) -> anyhow::Result<ExitCode> {
         }
         Backup::Restore(arguments) => restore::run(arguments)?,
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn create(server: &Server, cluster: &Cluster, access: &Access, pin: bool, is_scheduled: bool) -> anyhow::Result<()> {

@@ -20,8 +20,7 @@ const FORWARDED_SIGNALS: [SignalKind; 6] = [
 pub(super) fn run(launch: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<ExitCode> {
     // Container processes are orphaned at creation; as a subreaper, this process becomes their parent.
     set_child_subreaper(Some(getpid())).context("cannot become a subreaper")?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(forward_and_wait(launch))
+    corten_cli::block_on(forward_and_wait(launch))
 }
 
 async fn forward_and_wait(launch: impl FnOnce() -> anyhow::Result<i32>) -> anyhow::Result<ExitCode> {

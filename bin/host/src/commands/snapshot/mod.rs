@@ -7,8 +7,6 @@ mod restore;
 pub(super) mod save;
 pub(super) mod server_dir;
 
-use std::process::ExitCode;
-
 use anyhow::ensure;
 use corten_backup::Location;
 use corten_cli::Output;
@@ -60,7 +58,7 @@ pub(super) enum Snapshot {
     },
 }
 
-pub(super) fn run(command: &Snapshot) -> anyhow::Result<ExitCode> {
+pub(super) fn run(command: &Snapshot) -> anyhow::Result<()> {
     let _ = corten_base::crypto_provider().install_default();
     match command {
         Snapshot::Save { file, remote, access, .. } if remote.is_given() => {
@@ -88,5 +86,5 @@ pub(super) fn run(command: &Snapshot) -> anyhow::Result<ExitCode> {
             restore::run(&server, &config, arguments.encryption_key_file.is_some(), intent)?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

@@ -86,29 +86,12 @@ fn read(runtime: &Runtime, connection: &Connection) -> anyhow::Result<Backup> {
         eprintln!("warning: {}", warning.to_str()?.trim_start_matches("299 - ").trim_matches('"'));
     }
     let mut chunks = body.into_data_stream();
-    let next = || wait(runtime, chunks.next()).and_then(|chunk| Ok(chunk.transpose()?));
-    let mut input = BufReader::new(ChunkReader { next, chunk: bytes::Bytes::new() });
+    let mut next = || wait(runtime, chunks.next()).and_then(|chunk| Ok(chunk.transpose()?));
+    let chunks = std::iter::from_fn(|| next().map_err(std::io::Error::other).transpose());
+    let mut input = BufReader::new(corten_image::ChunkReader::new(chunks));
     Backup::read(&mut input, None).map_err(|error| anyhow!("the download failed: {error}"))
 }
 
 fn wait<T>(runtime: &Runtime, future: impl Future<Output = T>) -> anyhow::Result<T> {
     runtime.block_on(async { tokio::time::timeout(STALL_TIMEOUT, future).await }).context("the request timed out")
-}
-
-/// Reads the chunks that a blocking function returns.
-struct ChunkReader<F> {
-    next: F,
-    chunk: bytes::Bytes,
-}
-
-impl<F: FnMut() -> anyhow::Result<Option<bytes::Bytes>>> Read for ChunkReader<F> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        while self.chunk.is_empty() {
-            let Some(chunk) = (self.next)().map_err(std::io::Error::other)? else { return Ok(0) };
-            self.chunk = chunk;
-        }
-        let count = buffer.len().min(self.chunk.len());
-        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
-        Ok(count)
-    }
 }
