@@ -68,6 +68,11 @@ impl Events {
         self.emit_to(None, kind, action, id, attributes);
     }
 
+    /// Records the end of a prune, with the number of bytes that it freed.
+    pub(crate) fn emit_prune(&self, kind: &'static str, reclaimed: u64) {
+        self.emit(kind, "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
+    }
+
     /// Records an event for one pod, or else for all clients.
     pub(crate) fn emit_to(&self, pod: Option<&str>, kind: &'static str, action: &str, id: &str, attributes: Labels) {
         let mut history = self.history.lock();

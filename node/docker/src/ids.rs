@@ -26,3 +26,8 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
 }
+
+/// Returns the short form of a SHA-256 digest.
+pub(crate) fn short_digest(digest: &str) -> &str {
+    short(digest.trim_start_matches("sha256:"))
+}

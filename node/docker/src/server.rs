@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -16,8 +17,8 @@ use crate::build::in_pod::{self, BuildPod};
 use crate::config::Config;
 use crate::containers::Peer;
 use crate::daemon::Daemon;
-use crate::error::{Error, Result};
-use crate::http::{Connection, Request, Response, response};
+use crate::error::Result;
+use crate::http::{Request, Response, connection, response};
 use crate::{containers, router, system};
 
 /// The Docker API of a node.
@@ -42,7 +43,7 @@ impl Server {
     }
 
     /// Adopts or restarts the existing containers, and serves requests until cancelled.
-    pub fn serve(self: Arc<Self>, listener: UnixListener) -> futures::future::BoxFuture<'static, ()> {
+    pub fn serve(self: Arc<Self>, listener: UnixListener) -> BoxFuture<'static, ()> {
         self.api_socket.add_host_socket(&listener);
         Box::pin(async move {
             let has_state = containers::any_exist(&self.config) || crate::build::was_interrupted(&self.config);
@@ -61,7 +62,7 @@ impl Server {
         self: Arc<Self>,
         source: PathBuf,
         claims_default: bool,
-    ) -> futures::future::BoxFuture<'static, Result<Option<PathBuf>, String>> {
+    ) -> BoxFuture<'static, Result<Option<PathBuf>, String>> {
         // In a task of its own, so that the opening is not interrupted.
         let task = tokio::spawn(async move {
             let socket = Arc::clone(&self.api_socket);
@@ -71,9 +72,7 @@ impl Server {
             self.daemon().await?;
             Ok(Some(self.api_socket.open().await?.to_owned()))
         });
-        Box::pin(async move {
-            task.await.unwrap_or_else(|panic| Err(Error::from(panic))).map_err(|error| error.to_string())
-        })
+        Box::pin(async move { joined(task).await.map_err(|error| error.to_string()) })
     }
 
     async fn accept(self: &Arc<Self>, listener: &UnixListener, is_for_containers: bool) {
@@ -88,7 +87,7 @@ impl Server {
                 async move { Ok::<_, Infallible>(server.respond(request).await) }
             });
             let connection = async move {
-                let stream = TokioIo::new(Connection::new(stream).await.ok()?);
+                let stream = TokioIo::new(connection::open(stream).await.ok()?);
                 let mut http = hyper::server::conn::http1::Builder::new();
                 http.title_case_headers(true).serve_connection(stream, service).with_upgrades().await.ok()
             };
@@ -105,15 +104,14 @@ impl Server {
     }
 
     /// Returns the entries of `GET /containers/json?all=1`. An unused daemon is not opened for it.
-    pub fn list_containers(self: Arc<Self>) -> futures::future::BoxFuture<'static, Result<Vec<Value>, String>> {
+    pub fn list_containers(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Value>, String>> {
         Box::pin(async move {
             if !self.daemon.initialized() && !containers::any_exist(&self.config) {
                 return Ok(Vec::new());
             }
             // In a task of its own, so that a client that disconnects cannot interrupt the opening.
-            let listed =
-                tokio::spawn(async move { containers::list_all(&self.daemon().await?.containers).await }).await;
-            listed.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| error.to_string())
+            let listed = tokio::spawn(async move { containers::list_all(&self.daemon().await?.containers).await });
+            joined(listed).await.map_err(|error| error.to_string())
         })
     }
 
@@ -122,12 +120,10 @@ impl Server {
         self: Arc<Self>,
         pod: BuildPod,
         connection: hyper::upgrade::Upgraded,
-    ) -> futures::future::BoxFuture<'static, ()> {
+    ) -> BoxFuture<'static, ()> {
         // In a task of its own, so that the opening is not interrupted.
         let opened = tokio::spawn(async move { Ok(Arc::clone(&self.daemon().await?.builds)) });
-        Box::pin(
-            async move { in_pod::serve(opened.await.unwrap_or_else(|panic| Err(panic.into())), pod, connection).await },
-        )
+        Box::pin(async move { in_pod::serve(joined(opened).await, pod, connection).await })
     }
 
     async fn daemon(&self) -> Result<&Daemon> {
@@ -148,9 +144,13 @@ impl Server {
             }
             router::route(self.daemon().await?, request).await
         });
-        let result = handled.await.unwrap_or_else(|panic| Err(panic.into()));
-        let mut response = result.unwrap_or_else(|error| response::error(&error));
+        let mut response = joined(handled).await.unwrap_or_else(|error| response::error(&error));
         system::add_version_headers(&mut response);
         response
     }
+}
+
+/// Waits for a task, and turns its panic into an error.
+async fn joined<T>(task: tokio::task::JoinHandle<Result<T>>) -> Result<T> {
+    task.await?
 }

@@ -7,10 +7,8 @@ use corten_base::Timestamp;
 use corten_build::{CacheEntry, CacheKind, Prune};
 use serde_json::{Value, json};
 
-use super::workspaces::CachedContext;
 use super::{Backend, Builds, CACHE_DIR, backend, file_system_bytes};
 use crate::error::{Error, Result};
-use crate::filters::Labels;
 use crate::http::{Request, Response, response};
 use crate::time;
 
@@ -81,7 +79,7 @@ pub(super) async fn list(builds: &Builds, selection: &Selection) -> Result<Vec<R
     let Some(backend) = existing_backend(builds).await? else { return Ok(Vec::new()) };
     let entries = backend.builder.cache_entries().await?.into_iter().map(Record::from);
     let age = |record: &Record| Duration::try_from(now.duration_since(record.entry.last_used)).unwrap_or_default();
-    let records = entries.chain(backend.workspaces.list().into_iter().map(Record::from));
+    let records = entries.chain(backend.workspaces.list().into_iter().map(Record::of_context));
     Ok(records.filter(|record| age(record) >= selection.unused_for && filter.matches(record)).collect())
 }
 
@@ -93,11 +91,10 @@ pub(super) async fn prune(builds: &Builds, selection: &Selection) -> Result<Vec<
     let ids = choose(candidates, selection.excess(used, free));
     let mut removed = Vec::new();
     if let Some(backend) = existing_backend(builds).await?.filter(|_| !ids.is_empty()) {
-        removed.extend(backend.workspaces.prune(|cached| ids.contains(&cached.id)).into_iter().map(Record::from));
+        removed.extend(backend.workspaces.prune(&ids).into_iter().map(Record::of_context));
         removed.extend(backend.builder.prune(Prune { ids, ..Prune::default() }).await?.into_iter().map(Record::from));
     }
-    let attributes = Labels::from([("reclaimed".to_owned(), total_bytes(&removed).to_string())]);
-    builds.events.emit("builder", "prune", "", attributes);
+    builds.events.emit_prune("builder", total_bytes(&removed));
     Ok(removed)
 }
 
@@ -185,6 +182,10 @@ impl Condition {
 }
 
 impl Record {
+    fn of_context(entry: CacheEntry) -> Self {
+        Self { kind: "source.local", entry }
+    }
+
     pub(super) fn is_mutable(&self) -> bool {
         self.entry.kind == CacheKind::Mount
     }
@@ -193,22 +194,6 @@ impl Record {
 impl From<CacheEntry> for Record {
     fn from(entry: CacheEntry) -> Self {
         Self { kind: if entry.kind == CacheKind::Mount { "exec.cachemount" } else { "regular" }, entry }
-    }
-}
-
-impl From<CachedContext> for Record {
-    fn from(cached: CachedContext) -> Self {
-        let entry = CacheEntry {
-            id: cached.id,
-            kind: CacheKind::Mount,
-            description: format!("local source for {}", cached.name),
-            size: cached.bytes,
-            created: cached.created,
-            last_used: cached.last_used,
-            usage_count: cached.usage_count,
-            in_use: false,
-        };
-        Self { kind: "source.local", entry }
     }
 }
 

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use corten_base::{Clock, Timestamp, chain};
+use corten_base::{Clock, chain};
+use corten_build::{CacheEntry, CacheKind};
 use corten_image::Tree;
 use parking_lot::Mutex;
 
@@ -24,37 +25,23 @@ pub(super) struct Workspaces {
     root: PathBuf,
     clock: Clock,
     next_number: AtomicU64,
-    /// Least recently used first.
-    idle: Mutex<Vec<CachedContext>>,
-}
-
-/// A reusable directory.
-#[derive(Clone)]
-pub(super) struct CachedContext {
-    key: String,
-    pub(super) id: String,
-    /// Name of its context.
-    pub(super) name: String,
-    pub(super) bytes: u64,
-    pub(super) created: Timestamp,
-    pub(super) last_used: Timestamp,
-    pub(super) usage_count: u64,
+    /// The reusable directories with their keys, least recently used first.
+    idle: Mutex<Vec<(String, CacheEntry)>>,
 }
 
 /// A directory that one build uses. Dropping it removes the directory, unless [`Self::keep`] was called.
 pub(super) struct Workspace {
     workspaces: Arc<Workspaces>,
     path: PathBuf,
-    entry: CachedContext,
+    key: String,
+    entry: CacheEntry,
     is_kept: bool,
 }
 
 impl Workspaces {
     /// Blocks while it removes the directories of an earlier process.
     pub(super) fn open(root: PathBuf, clock: Clock) -> Result<Arc<Self>> {
-        if root.exists() {
-            corten_base::remove_tree(&root).map_err(Error::io(format_args!("remove {}", root.display())))?;
-        }
+        crate::records::remove_dir(&root)?;
         std::fs::create_dir(&root).map_err(Error::io(format_args!("create {}", root.display())))?;
         Ok(Arc::new(Self { root, clock, next_number: AtomicU64::new(1), idle: Mutex::default() }))
     }
@@ -67,29 +54,37 @@ impl Workspaces {
     /// Returns an idle directory with this key, or else an empty one.
     pub(super) fn reusable(self: &Arc<Self>, key: String, name: &str) -> Result<Workspace> {
         let mut idle = self.idle.lock();
-        let found = idle.iter().rposition(|cached| cached.key == key).map(|index| idle.remove(index));
+        let found = idle.iter().rposition(|(other, _)| *other == key).map(|index| idle.remove(index).1);
         drop(idle);
-        let entry = found.unwrap_or_else(|| {
-            let (id, now) = (format!("context-{}", self.next_number.fetch_add(1, Ordering::Relaxed)), self.clock.now());
-            CachedContext { key, id, name: name.to_owned(), bytes: 0, created: now, last_used: now, usage_count: 0 }
+        let now = self.clock.now();
+        let entry = found.unwrap_or_else(|| CacheEntry {
+            id: format!("context-{}", self.next_number.fetch_add(1, Ordering::Relaxed)),
+            kind: CacheKind::Mount,
+            description: format!("local source for {name}"),
+            size: 0,
+            created: now,
+            last_used: now,
+            usage_count: 0,
+            in_use: false,
         });
         let path = self.root.join(&entry.id);
         std::fs::create_dir_all(&path).map_err(Error::io(format_args!("create {}", path.display())))?;
-        Ok(Workspace { workspaces: Arc::clone(self), path, entry, is_kept: false })
+        Ok(Workspace { workspaces: Arc::clone(self), path, key, entry, is_kept: false })
     }
 
-    pub(super) fn list(&self) -> Vec<CachedContext> {
-        self.idle.lock().clone()
+    pub(super) fn list(&self) -> Vec<CacheEntry> {
+        self.idle.lock().iter().map(|(_, entry)| entry.clone()).collect()
     }
 
     /// Removes the selected idle directories in the background, and returns them.
-    pub(super) fn prune(&self, is_selected: impl Fn(&CachedContext) -> bool) -> Vec<CachedContext> {
-        let removed: Vec<CachedContext> = self.idle.lock().extract_if(.., |cached| is_selected(cached)).collect();
+    pub(super) fn prune(&self, ids: &[String]) -> Vec<CacheEntry> {
+        let removed: Vec<_> =
+            self.idle.lock().extract_if(.., |(_, it)| ids.contains(&it.id)).map(|(_, it)| it).collect();
         removed.iter().for_each(|cached| self.remove(cached));
         removed
     }
 
-    fn remove(&self, entry: &CachedContext) {
+    fn remove(&self, entry: &CacheEntry) {
         let path = self.root.join(&entry.id);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn_blocking(move || {
@@ -108,7 +103,7 @@ impl Workspace {
 
     /// Marks the directory as a complete copy of this size, which a later build may update.
     pub(super) fn keep(&mut self, bytes: u64) {
-        (self.entry.bytes, self.is_kept) = (bytes, bytes <= MAX_IDLE_BYTES && !self.entry.key.is_empty());
+        (self.entry.size, self.is_kept) = (bytes, bytes <= MAX_IDLE_BYTES && !self.key.is_empty());
     }
 
     /// Extracts a tar, which may be compressed, into the directory. Blocks.
@@ -136,10 +131,9 @@ impl Drop for Workspace {
         }
         let (last_used, usage_count) = (workspaces.clock.now(), self.entry.usage_count + 1);
         let mut idle = workspaces.idle.lock();
-        idle.push(CachedContext { last_used, usage_count, ..self.entry.clone() });
-        while idle.len() > MAX_IDLE_DIRECTORIES || idle.iter().map(|cached| cached.bytes).sum::<u64>() > MAX_IDLE_BYTES
-        {
-            workspaces.remove(&idle.remove(0));
+        idle.push((self.key.clone(), CacheEntry { last_used, usage_count, ..self.entry.clone() }));
+        while idle.len() > MAX_IDLE_DIRECTORIES || idle.iter().map(|(_, it)| it.size).sum::<u64>() > MAX_IDLE_BYTES {
+            workspaces.remove(&idle.remove(0).1);
         }
     }
 }
@@ -172,6 +166,6 @@ mod tests {
         assert_eq!(again.path(), first);
         assert_ne!(concurrent.path(), first);
         drop((again, concurrent, workspaces.temporary().unwrap()));
-        assert_eq!(workspaces.list().iter().map(|cached| cached.bytes).collect::<Vec<_>>(), [1]);
+        assert_eq!(workspaces.list().iter().map(|cached| cached.size).collect::<Vec<_>>(), [1]);
     }
 }

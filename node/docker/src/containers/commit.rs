@@ -1,14 +1,15 @@
 //! `POST /commit`: creates an image from a container's files.
 
 use std::io::{BufWriter, Write};
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use corten_base::try_blocking;
 use corten_image::{DiffOptions, ImageStore, Platform};
 use serde_json::{Value, json};
 
-use super::{Container, Containers, lifecycle, rootfs};
+use super::record::Record;
+use super::{Containers, lifecycle, rootfs};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, response};
@@ -19,62 +20,32 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// The end marker alone.
 const EMPTY_TAR_BYTES: u64 = 1024;
 
-/// The fields of a container that a commit reads.
-struct ContainerView {
-    id: String,
-    image_id: String,
-    /// The `Config` object of inspect.
-    config: Value,
-    /// The overlayfs upper directory.
-    upper_dir: PathBuf,
-}
-
 pub(super) async fn handle(containers: &Arc<Containers>, mut request: Request) -> Result<Response> {
     let overrides: Value = request.json().await?;
     let container = request.param("container").ok_or_else(|| Error::bad_request("container is required"))?;
     let draft = Draft::new(containers.now(), &request, request.param("comment").unwrap_or_default())?;
     let (store, tag, pause) = (containers.config.store.clone(), draft.tag.clone(), request.flag_or("pause", true));
-    let work = move |container| commit_container(&store, &container, &overrides, &draft);
-    let (id, labels) = with_files(containers, container, pause, work).await?;
+    let container = containers.find(container)?;
+    let is_paused = pause && lifecycle::set_paused(containers, &container, true).await.is_ok();
+    let files = container.files.read().await;
+    let (record, upper_dir) = (container.snapshot(), rootfs::upper_dir(&container.dir));
+    let result = try_blocking(move || commit_container(&store, &record, &upper_dir, &overrides, &draft)).await;
+    drop(files);
+    if is_paused && let Err(error) = lifecycle::set_paused(containers, &container, false).await {
+        tracing::debug!(%error, "cannot unpause a container after reading its files");
+    }
+    let (id, labels) = result?;
+    container.emit(&containers.events, "commit", &[]);
     if let Some(tag) = tag {
         containers.images.emit("tag", &id, &tag.familiar(), labels);
     }
     Ok(response::created(&json!({"Id": id})))
 }
 
-/// Runs blocking work on a container's files, and emits the `commit` event. With `pause`, a running container
-/// is frozen meanwhile.
-async fn with_files<T: Send + 'static>(
-    containers: &Arc<Containers>,
-    name: &str,
-    pause: bool,
-    work: impl FnOnce(ContainerView) -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let container = containers.find(name)?;
-    let is_paused = pause && lifecycle::set_paused(containers, &container, true).await.is_ok();
-    let files = container.files.read().await;
-    let view = view(&container);
-    let result = try_blocking(move || work(view)).await;
-    drop(files);
-    if is_paused && let Err(error) = lifecycle::set_paused(containers, &container, false).await {
-        tracing::debug!(%error, "cannot unpause a container after reading its files");
-    }
-    result.inspect(|_| container.emit(&containers.events, "commit", &[]))
-}
-
-fn view(container: &Container) -> ContainerView {
-    let record = container.record.lock();
-    ContainerView {
-        id: record.id.clone(),
-        image_id: record.image_id.clone(),
-        config: json!(record.config),
-        upper_dir: rootfs::upper_dir(&container.dir),
-    }
-}
-
 fn commit_container(
     store: &ImageStore,
-    container: &ContainerView,
+    container: &Record,
+    upper_dir: &Path,
     overrides: &Value,
     draft: &Draft,
 ) -> Result<(String, Labels)> {
@@ -85,7 +56,7 @@ fn commit_container(
     let mut blob = lease.blob_writer()?;
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, &mut blob);
     let options = DiffOptions::default();
-    corten_image::write_diff(&container.upper_dir, &options, &mut output)?;
+    corten_image::write_diff(upper_dir, &options, &mut output)?;
     output.flush().map_err(Error::io("write the layer"))?;
     drop(output);
     let (mut layers, mut step) = (base.layers, json!({}));
@@ -95,12 +66,11 @@ fn commit_container(
         step["empty_layer"] = json!(true);
     }
     let mut config = Platform::of_config(&base.config).to_config();
-    config["config"] = run_config(&container.config, overrides)?;
+    config["container_config"] = json!(container.config);
+    config["config"] = run_config(&config["container_config"], overrides)?;
     config["history"] = base.config["history"].clone();
     (config["parent"], config["container"]) = (json!(base.id), json!(container.id));
-    config["container_config"] = container.config.clone();
-    let command: Vec<_> = container.config["Cmd"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    step["created_by"] = json!(command.join(" "));
+    step["created_by"] = json!(super::config::items(&container.config.cmd).join(" "));
     draft.store(store, config, step, &layers)
 }
 

@@ -7,7 +7,6 @@ use corten_base::{Timestamp, blocking};
 use corten_image::ImageDetails;
 use serde_json::{Value, json};
 
-use super::container::Container;
 use super::record::{Record, State, Status};
 use super::{Containers, log_options, projects, rootfs};
 use crate::error::{Error, Result};
@@ -34,14 +33,6 @@ const FILTERS: [&str; 15] = [
 ];
 const STATUSES: [&str; 7] = ["created", "restarting", "running", "removing", "paused", "exited", "dead"];
 const HEALTH_STATUSES: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
-
-pub(super) async fn handle(
-    containers: &Arc<Containers>,
-    container: Arc<Container>,
-    request: Request,
-) -> Result<Response> {
-    describe(containers, &container.snapshot(), request).await
-}
 
 pub(super) async fn describe(containers: &Arc<Containers>, record: &Record, request: Request) -> Result<Response> {
     let (command, exec_ids) = (record.config.command(), containers.execs.ids_of(&record.id));
@@ -144,7 +135,7 @@ pub(super) async fn list(containers: &Arc<Containers>, request: Request) -> Resu
         value.map(|value| Ok::<_, Error>(containers.find(value)?.record.lock().created)).transpose()
     };
     let (before, since, is_task) = (created("before")?, created("since")?, filters.boolean("is-task")?);
-    let mut found: Vec<Record> = containers.all().iter().map(|container| container.snapshot()).collect();
+    let mut found = containers.records();
     found.extend(projects::visible(containers, &request).await?);
     let images = match filters.values("ancestor") {
         [] => None,
@@ -165,7 +156,7 @@ pub(super) async fn list(containers: &Arc<Containers>, request: Request) -> Resu
 
 /// Returns the summaries of all containers, the newest first.
 pub(crate) async fn list_all(containers: &Arc<Containers>) -> Result<Vec<Value>> {
-    let mut all: Vec<Record> = containers.all().iter().map(|container| container.snapshot()).collect();
+    let mut all = containers.records();
     all.sort_by_key(|record| std::cmp::Reverse(record.created));
     summarize(containers, &all, false).await
 }
@@ -199,8 +190,7 @@ async fn descendants(containers: &Arc<Containers>, names: &[String], records: &[
 
 /// Returns the entries for `GET /system/df`.
 pub(crate) async fn disk_usage(containers: &Arc<Containers>) -> Result<Vec<Value>> {
-    let all: Vec<Record> = containers.all().iter().map(|container| container.snapshot()).collect();
-    summarize(containers, &all, true).await
+    summarize(containers, &containers.records(), true).await
 }
 
 /// Applies the filters that need only the container itself.

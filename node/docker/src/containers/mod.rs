@@ -125,17 +125,10 @@ impl Containers {
 
     /// Returns the numbers of running, paused and stopped containers.
     pub(crate) fn count_by_state(&self) -> [usize; 3] {
-        let mut counts = [0; 3];
-        for status in self.all().iter().map(|container| container.status()) {
-            counts[if status.is_paused() {
-                1
-            } else if status.is_active() {
-                0
-            } else {
-                2
-            }] += 1;
-        }
-        counts
+        let statuses: Vec<_> = self.all().iter().map(|container| container.status()).collect();
+        let active = statuses.iter().filter(|status| status.is_active()).count();
+        let paused = statuses.iter().filter(|status| status.is_paused()).count();
+        [active - paused, paused, statuses.len() - active]
     }
 
     /// Returns the image of every container.
@@ -154,6 +147,10 @@ impl Containers {
 
     fn all(&self) -> Vec<Arc<Container>> {
         self.index.lock().by_id.values().cloned().collect()
+    }
+
+    fn records(&self) -> Vec<record::Record> {
+        self.all().iter().map(|container| container.snapshot()).collect()
     }
 
     /// Finds a container by ID, name or ID prefix, in this order.

@@ -10,7 +10,6 @@ use super::mounts::Source;
 use super::record::{self, Status};
 use super::{Containers, lease_name, lifecycle, rootfs};
 use crate::error::{Error, Result};
-use crate::filters::Labels;
 use crate::http::{Request, Response, response};
 use crate::records;
 
@@ -55,7 +54,7 @@ pub(super) async fn prune(containers: &Arc<Containers>, request: Request) -> Res
             deleted.push(record.id);
         }
     }
-    containers.events.emit("container", "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
+    containers.events.emit_prune("container", reclaimed);
     Ok(response::json(
         &json!({"ContainersDeleted": (!deleted.is_empty()).then_some(deleted), "SpaceReclaimed": reclaimed}),
     ))

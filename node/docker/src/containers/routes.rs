@@ -55,7 +55,7 @@ fn route<'a>(
     request: Request,
 ) -> Result<BoxFuture<'a, Result<Response>>> {
     Ok(match route {
-        ("GET", "json") => inspect::handle(containers, container, request).boxed(),
+        ("GET", "json") => async move { inspect::describe(containers, &container.snapshot(), request).await }.boxed(),
         ("GET", "logs") => std::future::ready(logs::handle(&container, &request)).boxed(),
         ("GET", "stats") => stats::handle(containers, container, request).boxed(),
         ("GET", "top") => stats::top(containers, container, request).boxed(),

@@ -17,8 +17,9 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Error, Result};
+use crate::http::connection::{self, Connection};
 use crate::http::response::{self, Sender};
-use crate::http::{Connection, Request, Response, Version};
+use crate::http::{Request, Response, Version};
 
 pub(super) const STDOUT: u8 = 1;
 pub(super) const STDERR: u8 = 2;
@@ -99,7 +100,7 @@ async fn serve_connection(
     mut detacher: Detacher,
 ) -> Option<()> {
     let parts = upgrade.await.ok()?.downcast::<TokioIo<Connection>>().ok()?;
-    let Connection { mut socket, unread } = parts.io.into_inner();
+    let (mut socket, unread) = connection::into_parts(parts.io.into_inner())?;
     let early = [parts.read_buf, unread].concat();
     let closed = peer_closed(socket.as_fd().try_clone_to_owned().ok()?);
     // Python's client loses output that arrives together with the response headers.

@@ -3,30 +3,32 @@
 //! Go accepts them, so scripts send `curl -g '...?filters={"status":["running"]}'`. Clients that reuse a connection encode
 //! their URLs.
 
-use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::io::{self, Cursor};
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncReadExt, Chain, Join};
 use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 /// A longer request line is passed on as it is.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-pub(crate) struct Connection {
-    pub(crate) socket: UnixStream,
-    /// Bytes that were read from the socket, and not yet from this.
-    pub(crate) unread: Bytes,
+/// A socket whose reads begin with the bytes that were read ahead.
+pub(crate) type Connection = Join<Chain<Cursor<Bytes>, OwnedReadHalf>, OwnedWriteHalf>;
+
+/// Reads the first request line, and percent-encodes it.
+pub(crate) async fn open(mut socket: UnixStream) -> io::Result<Connection> {
+    let mut bytes = Vec::with_capacity(1024);
+    while !bytes.contains(&b'\n') && bytes.len() < MAX_LINE_BYTES && socket.read_buf(&mut bytes).await? > 0 {}
+    let (reader, writer) = socket.into_split();
+    Ok(tokio::io::join(Cursor::new(encode_first_line(&bytes).into()).chain(reader), writer))
 }
 
-impl Connection {
-    /// Reads the first request line, and percent-encodes it.
-    pub(crate) async fn new(mut socket: UnixStream) -> io::Result<Self> {
-        let mut bytes = Vec::with_capacity(1024);
-        while !bytes.contains(&b'\n') && bytes.len() < MAX_LINE_BYTES && socket.read_buf(&mut bytes).await? > 0 {}
-        Ok(Self { socket, unread: encode_first_line(&bytes).into() })
-    }
+/// Returns the socket, and the bytes that were read ahead and are not consumed yet.
+pub(crate) fn into_parts(connection: Connection) -> Option<(UnixStream, Bytes)> {
+    let (reader, writer) = connection.into_inner();
+    let (ahead, reader) = reader.into_inner();
+    Some((reader.reunite(writer).ok()?, ahead.get_ref().slice(ahead.position() as usize..)))
 }
 
 fn encode_first_line(bytes: &[u8]) -> Vec<u8> {
@@ -40,43 +42,6 @@ fn encode_first_line(bytes: &[u8]) -> Vec<u8> {
     }
     encoded.extend(rest);
     encoded
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.unread.is_empty() {
-            return Pin::new(&mut self.socket).poll_read(cx, buffer);
-        }
-        let count = self.unread.len().min(buffer.remaining());
-        buffer.put_slice(&self.unread.split_to(count));
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
-    }
 }
 
 #[cfg(test)]

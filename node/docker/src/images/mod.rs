@@ -9,7 +9,7 @@ mod names;
 mod progress;
 mod pull;
 mod push;
-mod registry;
+pub(crate) mod registry;
 mod remove;
 
 use std::io::{self, Read};
@@ -118,7 +118,9 @@ pub(crate) async fn handle(images: &Arc<Images>, uses: ListImageUses<'_>, reques
         ("GET", "distribution", name, "json") => registry::inspect(images, &request, name).await,
         ("DELETE", "images", ..) => remove::remove(images, uses, &request, rest).await,
         ("GET", "images", "", "json") => list::list(images, uses, &request).await,
-        ("GET", "images", "", "get") => archive::save(images, &request, request_names(&request)).await,
+        ("GET", "images", "", "get") => {
+            archive::save(images, &request, request.params("names").map(str::to_owned).collect()).await
+        }
         ("GET", "images", "", "search") => Err(Error::new(
             StatusCode::NOT_IMPLEMENTED,
             "image search is not supported by Corten: use the registry's web site",
@@ -139,10 +141,6 @@ pub(crate) async fn handle(images: &Arc<Images>, uses: ListImageUses<'_>, reques
         ("POST", "images", name, "tag") => names::tag(images, &request, name).await,
         _ => Err(Error::no_route()),
     }
-}
-
-fn request_names(request: &Request) -> Vec<String> {
-    request.params("names").map(str::to_owned).collect()
 }
 
 /// Like [`Images::resolve`], with the image's names. It blocks.

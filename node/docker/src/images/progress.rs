@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::error::{Error, Result};
 use crate::http::{Response, response};
+use crate::ids::short_digest;
 
 /// Lines that may wait for a slow client. Progress bars may fill a small part; the rest holds all status lines of an
 /// image with 500 layers.
@@ -93,11 +94,6 @@ impl Lines {
             "id": short_digest(digest),
         }));
     }
-}
-
-/// Returns the first 12 hex digits of a digest.
-pub(super) fn short_digest(digest: &str) -> &str {
-    crate::ids::short(digest.trim_start_matches("sha256:"))
 }
 
 fn bar(current: u64, total: u64) -> String {

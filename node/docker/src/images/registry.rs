@@ -59,12 +59,12 @@ pub(super) async fn inspect(images: &Images, request: &Request, name: &str) -> R
 }
 
 /// Decodes `X-Registry-Auth`. Clients send any base64 alphabet, and placeholders if they have no credentials.
-fn decode(header: &str) -> Option<Value> {
+pub(crate) fn decode(header: &str) -> Option<Value> {
     let text = header.trim_end_matches('=').replace('+', "-").replace('/', "_");
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
 }
 
-fn login_of(object: Value) -> Login {
+pub(crate) fn login_of(object: Value) -> Login {
     serde_json::from_value(lowercase_keys(object)).unwrap_or_default()
 }
 

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use super::inspect::{self, Described, labels_of};
 use super::list::LayerUsage;
-use super::progress::short_digest;
 use super::{Images, ListImageUses, find, names};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
@@ -88,7 +87,7 @@ pub(super) async fn prune(images: &Images, uses: ListImageUses<'_>, request: &Re
         let plan = Plan { untag: all_names(&image.names), delete: true };
         records.extend(report(images, &image.names.id, &plan, &image.labels()));
     }
-    images.events.emit("image", "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
+    images.events.emit_prune("image", reclaimed);
     let records = Some(records).filter(|records| !records.is_empty());
     Ok(response::json(&json!({"ImagesDeleted": records, "SpaceReclaimed": reclaimed})))
 }
@@ -173,7 +172,7 @@ struct Plan {
 
 /// Decides what `docker rmi TEXT` removes. A pod counts as a running container.
 fn plan(image: &NamedImage, text: &str, users: &Users<'_>, force: bool) -> Result<Plan> {
-    let (names, id) = (all_names(image), short_digest(&image.id));
+    let (names, id) = (all_names(image), ids::short_digest(&image.id));
     let running = users.running.map(|container| format!("running container {container}")).or(users.pod.cloned());
     let is_single = match (&image.tags[..], &image.digests[..]) {
         ([] | [_], []) | ([], _) => true,

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use super::definition::Definition;
 use super::{Change, Networks, Shared};
 use crate::error::{Error, Result};
-use crate::filters::Labels;
 use crate::http::{Request, Response, Version, response};
 use crate::ids;
 
@@ -19,7 +18,9 @@ use crate::ids;
 struct ChangeRequest {
     container: String,
     endpoint_config: Value,
-    force: bool,
+    /// Docker needs this for endpoints whose container is gone, which do not exist here.
+    #[serde(rename = "Force")]
+    _force: bool,
 }
 
 /// `change_container` connects or disconnects the container of the given name.
@@ -50,7 +51,7 @@ pub(crate) async fn handle<F: Future<Output = Result<()>>>(
             let (network, body) = (network.to_owned(), request.json::<ChangeRequest>().await?);
             let change = match verb {
                 "connect" => Change::Connect { network, endpoint: body.endpoint_config },
-                "disconnect" => Change::Disconnect { network, force: body.force },
+                "disconnect" => Change::Disconnect { network },
                 _ => return Err(Error::no_route()),
             };
             change_container(body.container, change).await?;
@@ -104,7 +105,7 @@ async fn prune(shared: Arc<Shared>, request: &Request) -> Result<Response> {
             }
             result => result.is_ok(),
         });
-        shared.events.emit("network", "prune", "", Labels::from([("reclaimed".to_owned(), "0".to_owned())]));
+        shared.events.emit_prune("network", 0);
         Vec::from_iter(networks.into_iter().map(|network| network.name))
     })
     .await?;

@@ -96,7 +96,7 @@ pub(crate) struct Member<'a> {
 /// A request to connect or disconnect a container.
 pub(crate) enum Change {
     Connect { network: String, endpoint: Value },
-    Disconnect { network: String, force: bool },
+    Disconnect { network: String },
 }
 
 /// The container code holds a container's lock during the calls for it, and saves `Attachments` afterwards.
@@ -152,7 +152,7 @@ impl Networks {
     pub(crate) async fn change(&self, member: Member<'_>, attachments: &mut Attachments, change: Change) -> Result<()> {
         self.with_sandbox(member, attachments, |sandbox| match change {
             Change::Connect { network, endpoint } => sandbox.connect(&network, endpoint),
-            Change::Disconnect { network, force } => sandbox.disconnect(&network, force),
+            Change::Disconnect { network } => sandbox.disconnect(&network),
         })
         .await
     }

@@ -135,8 +135,7 @@ impl Sandbox {
         connected
     }
 
-    /// `force` is for endpoints whose container is gone, which do not exist here.
-    pub(super) fn disconnect(&mut self, term: &str, _force: bool) -> Result<()> {
+    pub(super) fn disconnect(&mut self, term: &str) -> Result<()> {
         let network = self.shared.registry.lock().find(term).map(|network| network.name.clone());
         let name = network.as_deref().unwrap_or(term);
         let Some(index) = self.attachments.endpoints.iter().position(|it| it.network == name || it.network_id == term)

@@ -104,6 +104,6 @@ fn prune(volumes: &Volumes, request: &Request) -> Result<Response> {
             }
         }
     }
-    volumes.events.emit("volume", "prune", "", Labels::from([("reclaimed".to_owned(), reclaimed.to_string())]));
+    volumes.events.emit_prune("volume", reclaimed);
     Ok(response::json(&json!({"VolumesDeleted": deleted, "SpaceReclaimed": reclaimed})))
 }

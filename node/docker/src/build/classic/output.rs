@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::build::buildkit::Trace;
 use crate::build::progress::{Update, error_text, warning_text};
-use crate::ids;
+use crate::ids::short_digest;
 
 /// Turns progress into messages.
 pub(super) enum Format {
@@ -43,9 +43,9 @@ impl Format {
             return vec![json!({"id": "moby.image.id", "aux": {"ID": id}})];
         }
         let built = [
-            stream(&format!(" ---> {}\n", short(id))),
+            stream(&format!(" ---> {}\n", short_digest(id))),
             json!({"aux": {"ID": id}}),
-            stream(&format!("Successfully built {}\n", short(id))),
+            stream(&format!("Successfully built {}\n", short_digest(id))),
         ];
         built.into_iter().chain(names.iter().map(|name| stream(&format!("Successfully tagged {name}\n")))).collect()
     }
@@ -93,7 +93,7 @@ impl Text {
                 self.incomplete = Default::default();
                 let cached = (outcome == Outcome::Cached).then(|| " ---> Using cache\n".to_owned());
                 // The last step's result is the image, whose ID is not known yet.
-                cached.into_iter().chain((!is_last).then(|| format!(" ---> {}\n", short(&id)))).collect()
+                cached.into_iter().chain((!is_last).then(|| format!(" ---> {}\n", short_digest(&id)))).collect()
             }
             Event::Warning { message, location } => {
                 vec![format!("[Warning] {}\n", warning_text(&message, location.as_ref()))]
@@ -112,10 +112,6 @@ pub(super) fn describe(error: &Error) -> String {
         Some(at) => format!("{}\n{}:{}: {:.500}", error_text(error), at.file, at.line, at.text),
         None => error.message.clone(),
     }
-}
-
-fn short(digest: &str) -> &str {
-    ids::short(digest.trim_start_matches("sha256:"))
 }
 
 /// Decodes output that may end within a character, whose bytes then stay in `pending`.

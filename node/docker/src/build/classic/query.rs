@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Component, Path};
 
-use base64::Engine;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use corten_image::Login;
 use corten_runtime::Resources;
 use serde::de::DeserializeOwned;
@@ -17,6 +15,7 @@ use crate::build::options::{self, Options};
 use crate::build::remote::Remote;
 use crate::error::{Error, Result};
 use crate::http::Request;
+use crate::images::registry;
 
 /// The period to which [`Resources::cpu_quota`] refers, in microseconds.
 const CPU_PERIOD: i64 = 100_000;
@@ -175,12 +174,8 @@ fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
 
 /// Parses `X-Registry-Config`. An invalid header has no credentials, as in Docker.
 fn logins(header: &str) -> BTreeMap<String, Login> {
-    let json = BASE64_URL_SAFE_NO_PAD.decode(header.trim_end_matches('=').replace('+', "-").replace('/', "_"));
-    let entries: BTreeMap<String, Value> = serde_json::from_slice(&json.unwrap_or_default()).unwrap_or_default();
-    let login = |entry: &Value| {
-        let fields = entry.as_object()?.iter().map(|(key, value)| (key.to_ascii_lowercase(), value.clone()));
-        serde_json::from_value::<Login>(fields.collect()).ok().filter(|login| !login.is_empty())
-    };
+    let Some(Value::Object(entries)) = registry::decode(header) else { return BTreeMap::new() };
+    let login = |entry: &Value| Some(registry::login_of(entry.clone())).filter(|login| !login.is_empty());
     entries.iter().filter_map(|(address, entry)| Some((registry_host(address).to_owned(), login(entry)?))).collect()
 }
 
@@ -195,6 +190,8 @@ fn leaves_its_root(path: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+
     use super::*;
 
     #[test]
