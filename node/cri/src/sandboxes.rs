@@ -1,5 +1,6 @@
 //! Lists and removes the sandboxes of one owner.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -42,23 +43,15 @@ pub(crate) async fn remove(client: &Client, sandbox: &str) -> Result<(), PortErr
     call_optional("RemovePodError", client.runtime().remove_pod_sandbox(request)).await.map(drop)
 }
 
-fn timeout_error() -> PortError {
-    PortError { reason: "RuntimeError", message: "the container runtime is not responding".to_owned() }
-}
-
 /// Returns the number of an owner's pods that have running containers.
 ///
 /// # Errors
 /// If the runtime is unreachable. Its containers may still be running.
 pub async fn running_pods(socket: &Path, owner: &str) -> Result<usize, PortError> {
     let client = Client::new(socket, socket);
-    let listed = tokio::time::timeout(RESPONSE_TIMEOUT, containers::list(&client, owner, None)).await;
-    let all = listed.map_err(|_| timeout_error())??;
+    let all = list_containers(&client, owner).await?;
     let running = all.iter().filter(|container| container.state() == ContainerState::ContainerRunning);
-    let mut pods: Vec<&str> = running.map(|container| container.pod_sandbox_id.as_str()).collect();
-    pods.sort_unstable();
-    pods.dedup();
-    Ok(pods.len())
+    Ok(running.map(|container| &container.pod_sandbox_id).collect::<HashSet<_>>().len())
 }
 
 /// Stops and removes all pods of an owner. Containers are first stopped gracefully, in parallel.
@@ -67,9 +60,8 @@ pub async fn running_pods(socket: &Path, owner: &str) -> Result<usize, PortError
 /// If the runtime is unreachable or cannot remove a sandbox.
 pub async fn purge(socket: &Path, owner: &str) -> Result<(), PortError> {
     let client = Client::new(socket, socket);
-    let listed = tokio::time::timeout(RESPONSE_TIMEOUT, containers::list(&client, owner, None)).await;
     let mut stopping = JoinSet::new();
-    for container in listed.map_err(|_| timeout_error())?? {
+    for container in list_containers(&client, owner).await? {
         let client = client.clone();
         stopping.spawn(async move {
             // A container that cannot be stopped must not block the others; it is removed with its sandbox.
@@ -83,4 +75,11 @@ pub async fn purge(socket: &Path, owner: &str) -> Result<(), PortError> {
         remove(&client, &sandbox.id).await?;
     }
     Ok(())
+}
+
+/// Lists the owner's containers, and fails if the runtime does not respond in time.
+async fn list_containers(client: &Client, owner: &str) -> Result<Vec<corten_grpc::cri::Container>, PortError> {
+    let timed_out =
+        |_| PortError { reason: "RuntimeError", message: "the container runtime is not responding".to_owned() };
+    tokio::time::timeout(RESPONSE_TIMEOUT, containers::list(client, owner, None)).await.map_err(timed_out)?
 }

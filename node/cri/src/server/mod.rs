@@ -79,3 +79,11 @@ fn status(error: PortError) -> Status {
         _ => Status::unknown(error.message),
     }
 }
+
+fn no_sandbox(id: &str) -> Status {
+    Status::not_found(format!("there is no pod sandbox {id:?}"))
+}
+
+fn no_container(id: &str) -> Status {
+    Status::not_found(format!("there is no container {id:?}"))
+}

@@ -48,8 +48,7 @@ impl Server {
     }
 
     async fn pod(&self, id: &str) -> Result<Pod, Status> {
-        let found = self.find_pod(id).await?;
-        found.ok_or_else(|| Status::not_found(format!("there is no pod sandbox {id:?}")))
+        self.find_pod(id).await?.ok_or_else(|| super::no_sandbox(id))
     }
 
     /// Finds a container, with its pod, by ID or unique ID prefix.
@@ -71,8 +70,7 @@ impl Server {
     }
 
     async fn container(&self, id: &str) -> Result<(Pod, ContainerStatus), Status> {
-        let found = self.find_container(id).await?;
-        found.ok_or_else(|| Status::not_found(format!("there is no container {id:?}")))
+        self.find_container(id).await?.ok_or_else(|| super::no_container(id))
     }
 
     /// Returns the runtime that runs a pod.

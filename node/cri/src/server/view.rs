@@ -92,11 +92,7 @@ pub(super) struct AgentPod<'a> {
 
 impl AgentPod<'_> {
     pub(super) fn to_cri(&self) -> CriPodView {
-        let mut ips = self.view.iter().flat_map(|view| view.ips.iter().map(ToString::to_string));
-        let network = PodSandboxNetworkStatus {
-            ip: ips.next().unwrap_or_default(),
-            additional_ips: ips.map(|ip| PodIp { ip }).collect(),
-        };
+        let ips = self.view.iter().flat_map(|view| view.ips.iter().map(ToString::to_string));
         let PodState { uid, namespace, name, .. } = self.state;
         let metadata =
             PodSandboxMetadata { name: name.clone(), uid: uid.clone(), namespace: namespace.clone(), attempt: 0 };
@@ -105,7 +101,7 @@ impl AgentPod<'_> {
             metadata: Some(metadata),
             state: phase(!self.state.broken).into(),
             created_at: self.created_at(),
-            network: Some(network),
+            network: Some(network(ips)),
             linux: Some(linux(self.namespaces())),
             labels: self.labels(),
             annotations: self.annotations(),
@@ -264,6 +260,11 @@ pub(super) fn by_prefix<T>(all: impl IntoIterator<Item = T>, prefix: &str, id: i
         }
     }
     found.filter(|_| !is_ambiguous)
+}
+
+/// Returns the network status of a pod. The first address is the primary one.
+pub(super) fn network(mut ips: impl Iterator<Item = String>) -> PodSandboxNetworkStatus {
+    PodSandboxNetworkStatus { ip: ips.next().unwrap_or_default(), additional_ips: ips.map(|ip| PodIp { ip }).collect() }
 }
 
 #[cfg(test)]

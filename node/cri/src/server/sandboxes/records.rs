@@ -3,6 +3,7 @@
 //! `<dir>/<sandbox>/record` holds a record as protobuf, next to the files shared by the sandbox's containers. Process
 //! state and exit status come from the runtime.
 
+use crate::server::{no_container, no_sandbox};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -150,14 +151,6 @@ impl Records {
         all.remove(id);
         Ok(())
     }
-}
-
-fn no_sandbox(id: &str) -> Status {
-    Status::not_found(format!("there is no pod sandbox {id:?}"))
-}
-
-fn no_container(id: &str) -> Status {
-    Status::not_found(format!("there is no container {id:?}"))
 }
 
 fn failed(dir: &Path, error: &io::Error) -> Status {

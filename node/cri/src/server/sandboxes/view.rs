@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use corten_agent::ports::{ContainerState, PodState};
-use corten_grpc::cri::{
-    ContainerResources, ContainerState as Phase, ContainerStatus, PodIp, PodSandboxNetworkStatus, PodSandboxStatus,
-};
+use corten_grpc::cri::{ContainerResources, ContainerState as Phase, ContainerStatus, PodSandboxStatus};
 
 use super::records::{Container, Sandbox};
 use super::spec::{log_path, namespaces};
+use crate::server::view::network;
 use crate::server::view::{CriPodView, linux, phase, process_status};
 
 /// Exit codes of a container that failed to start and of one whose exit is unknown, as in containerd.
@@ -19,17 +18,12 @@ const UNKNOWN: i32 = 255;
 /// files.
 pub(super) fn to_cri(sandbox: &Sandbox, state: Option<&PodState>, dir: &Path) -> CriPodView {
     let is_alive = state.is_some_and(|state| !state.broken);
-    let mut ips = sandbox.ips.iter().cloned();
-    let network = PodSandboxNetworkStatus {
-        ip: ips.next().unwrap_or_default(),
-        additional_ips: ips.map(|ip| PodIp { ip }).collect(),
-    };
     let status = PodSandboxStatus {
         id: sandbox.id.clone(),
         metadata: sandbox.config.metadata.clone(),
         state: phase(sandbox.is_ready && is_alive).into(),
         created_at: sandbox.created_at,
-        network: Some(network),
+        network: Some(network(sandbox.ips.iter().cloned())),
         linux: Some(linux(namespaces(&sandbox.config))),
         labels: sandbox.config.labels.clone(),
         annotations: sandbox.config.annotations.clone(),
