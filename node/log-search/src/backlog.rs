@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::{self, Place, Progress};
 use crate::files::{Log, Position};
 use crate::pod::Pod;
-use crate::scan::{Scan, Sink};
+use crate::scan::{Order, Scan};
 
 const MAX_THREADS: usize = 4;
 
@@ -30,9 +30,6 @@ pub(crate) struct Snapshot {
     /// The first failure.
     failure: Mutex<Option<Record>>,
 }
-
-/// Orders lines of the same time: pod, log and position.
-type Order = (u64, usize, Position);
 
 impl Snapshot {
     pub(crate) fn take(pods: &[Arc<Pod>], query: &Query) -> Self {
@@ -54,13 +51,22 @@ impl Snapshot {
         let (newest, next) = (Mutex::new(Newest::new(query.limit)), AtomicUsize::new(0));
         let work = || {
             let (pattern, mut buffer) = (pattern.clone(), Vec::new());
-            let since = query.since.unwrap_or(Timestamp::MIN);
+            let (since, until) = (query.since.unwrap_or(Timestamp::MIN), query.until.unwrap_or(Timestamp::MAX));
             while query.limit > 0 && !cancel.is_cancelled() {
                 let index = next.fetch_add(1, Ordering::Relaxed);
                 let Some((log, end)) = self.logs.get(index) else { break };
-                let mut sink = Collector { newest: &newest, log, order: self.logs.len() - index, since, cancel };
-                let scan = Scan::new(&pattern, query.until.unwrap_or(Timestamp::MAX), &mut sink);
-                scan.run(log, *end, &mut buffer).unwrap_or_else(|error| self.fail(&log.pod, &error));
+                let order = self.logs.len() - index;
+                let scan = Scan {
+                    log,
+                    order,
+                    pattern: &pattern,
+                    since,
+                    until,
+                    newest: &newest,
+                    cancel,
+                    open_lines: [None, None],
+                };
+                scan.run(*end, &mut buffer).unwrap_or_else(|error| self.fail(&log.pod, &error));
             }
         };
         thread::scope(|scope| {
@@ -118,30 +124,4 @@ impl Snapshot {
 /// Reports a pod whose logs cannot be read.
 pub(crate) fn unreadable(pod: &Pod, error: &io::Error) -> Record {
     Record::error("", format!("cannot read the logs of pod {}/{}: {error}", pod.info.namespace, pod.info.name))
-}
-
-/// Adds the matches of one log to the result.
-struct Collector<'a> {
-    newest: &'a Mutex<Newest<Order>>,
-    log: &'a Log,
-    order: usize,
-    since: Timestamp,
-    cancel: &'a CancellationToken,
-}
-
-impl Sink for Collector<'_> {
-    fn push(&mut self, time: Timestamp, position: Position, stream: usize, text: &[u8]) {
-        if time >= self.since {
-            let order = (self.log.pod.id, self.order, position);
-            self.newest.lock().push(time, order, || vec![self.log.line(time, stream, text)]);
-        }
-    }
-
-    fn cutoff(&self) -> Timestamp {
-        self.newest.lock().cutoff().unwrap_or(self.since)
-    }
-
-    fn is_cancelled(&self) -> bool {
-        self.cancel.is_cancelled()
-    }
 }

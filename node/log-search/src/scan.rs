@@ -10,58 +10,50 @@ use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
 use corten_base::Timestamp;
-use corten_log_query::{MAX_LINE_BYTES, Pattern, strip_colors};
+use corten_log_query::{MAX_LINE_BYTES, Newest, Pattern, strip_colors};
 use memchr::memmem::Finder;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use crate::entry::{self, Entry};
 use crate::files::{BLOCK_BYTES, Log, MAX_ENTRY_BYTES, Position};
+use crate::join::Joined;
 
 /// Parts of the prefixes of partial entries, and of each stream's full entries. They are short, so that the two bytes
 /// that the finder looks for first do not occur in the other prefixes.
 static PARTIAL: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("P "));
 static FULL: LazyLock<[Finder<'static>; 2]> = LazyLock::new(|| ["t F", "r F"].map(Finder::new));
 
-/// Receives the matches of a scan.
-pub(crate) trait Sink {
-    /// Takes a line that ends with the entry at `position`. Lines arrive in no particular order.
-    fn push(&mut self, time: Timestamp, position: Position, stream: usize, text: &[u8]);
-    /// Returns the time before which lines are not wanted. It never decreases.
-    fn cutoff(&self) -> Timestamp;
-    /// Whether the scan should stop at once.
-    fn is_cancelled(&self) -> bool;
-}
-
-/// The earliest line of a stream so far. Earlier entries may still add to its beginning.
-struct OpenLine {
-    time: Timestamp,
-    position: Position,
-    text: Vec<u8>,
-}
+/// Orders lines of the same time: pod, log and position.
+pub(crate) type Order = (u64, usize, Position);
 
 /// The scan of one log.
-pub(crate) struct Scan<'a, S> {
-    pattern: &'a Pattern,
+pub(crate) struct Scan<'a> {
+    pub(crate) log: &'a Log,
+    /// The log's part of the [`Order`] of its lines.
+    pub(crate) order: usize,
+    pub(crate) pattern: &'a Pattern,
+    pub(crate) since: Timestamp,
     /// Later entries are ignored.
-    until: Timestamp,
-    sink: &'a mut S,
-    open_lines: [Option<OpenLine>; 2],
+    pub(crate) until: Timestamp,
+    /// The result, which receives the matches in no particular order.
+    pub(crate) newest: &'a Mutex<Newest<Order>>,
+    pub(crate) cancel: &'a CancellationToken,
+    /// The earliest line of each stream so far. Earlier entries may still add to its beginning.
+    pub(crate) open_lines: [Option<Joined>; 2],
 }
 
-impl<'a, S: Sink> Scan<'a, S> {
-    pub(crate) fn new(pattern: &'a Pattern, until: Timestamp, sink: &'a mut S) -> Self {
-        Self { pattern, until, sink, open_lines: [None, None] }
-    }
-
-    /// Searches a log up to `end`. `buffer` is reused between scans.
-    pub(crate) fn run(mut self, log: &Log, end: Position, buffer: &mut Vec<u8>) -> io::Result<()> {
-        for &number in log.files.range(..=end.file).rev() {
-            let Some(file) = log.open(number)? else { continue };
+impl Scan<'_> {
+    /// Searches the log up to `end`. `buffer` is reused between scans.
+    pub(crate) fn run(mut self, end: Position, buffer: &mut Vec<u8>) -> io::Result<()> {
+        for &number in self.log.files.range(..=end.file).rev() {
+            let Some(file) = self.log.open(number)? else { continue };
             let length = if number == end.file { end.offset } else { file.metadata()?.len() };
             let mut length = self.skip_too_new(&file, length, buffer)?;
             while length > 0 {
                 let (start, block) = read_block(&file, length, buffer)?;
                 self.search_block(block, Position { file: number, offset: start });
-                if self.sink.is_cancelled() || self.is_finished(block) {
+                if self.cancel.is_cancelled() || self.is_finished(block) {
                     return Ok(());
                 }
                 length = start;
@@ -69,6 +61,19 @@ impl<'a, S: Sink> Scan<'a, S> {
         }
         (0..2).for_each(|stream| self.close_line(stream));
         Ok(())
+    }
+
+    /// Adds a matching line that ends with the entry at `position` to the result.
+    fn push(&self, time: Timestamp, position: Position, stream: usize, text: &[u8]) {
+        if time >= self.since {
+            let order = (self.log.pod.id, self.order, position);
+            self.newest.lock().push(time, order, || vec![self.log.line(time, stream, text)]);
+        }
+    }
+
+    /// Returns the time before which lines are not wanted. It never decreases.
+    fn cutoff(&self) -> Timestamp {
+        self.newest.lock().cutoff().unwrap_or(self.since)
     }
 
     /// Returns a length beyond which a file has only entries after `until`, by binary search.
@@ -88,7 +93,7 @@ impl<'a, S: Sink> Scan<'a, S> {
 
     /// Whether nothing before this block can change the result.
     fn is_finished(&self, block: &[u8]) -> bool {
-        let cutoff = self.sink.cutoff();
+        let cutoff = self.cutoff();
         entry::first_time(block).is_some_and(|time| time < cutoff)
             && self.open_lines.iter().flatten().all(|line| line.time < cutoff)
     }
@@ -105,7 +110,7 @@ impl<'a, S: Sink> Scan<'a, S> {
             self.prepend(entry, position(offset));
         }
         // Only an open line keeps the scan going through blocks that are too old.
-        if last_time.is_some_and(|time| time < self.sink.cutoff()) {
+        if last_time.is_some_and(|time| time < self.cutoff()) {
             return;
         }
         let plain = strip_colors(block);
@@ -125,7 +130,7 @@ impl<'a, S: Sink> Scan<'a, S> {
                 && self.pattern.matches(entry.text)
                 && let Some(time) = entry.time().filter(|time| *time <= self.until)
             {
-                self.sink.push(time, position(range.start), entry.stream, entry.text);
+                self.push(time, position(range.start), entry.stream, entry.text);
             }
         }
     }
@@ -139,14 +144,15 @@ impl<'a, S: Sink> Scan<'a, S> {
             }
             _ => {
                 self.close_line(entry.stream);
-                self.open_lines[entry.stream] = Some(OpenLine { time, position, text: entry.text.to_vec() });
+                self.open_lines[entry.stream] =
+                    Some(Joined { time, position, stream: entry.stream, text: entry.text.to_vec() });
             }
         }
     }
 
     fn close_line(&mut self, stream: usize) {
         if let Some(line) = self.open_lines[stream].take().filter(|line| self.pattern.matches(&line.text)) {
-            self.sink.push(line.time, line.position, stream, &line.text);
+            self.push(line.time, line.position, stream, &line.text);
         }
     }
 }
