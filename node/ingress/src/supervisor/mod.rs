@@ -4,7 +4,6 @@ mod certificates;
 mod feed;
 mod problems;
 mod process;
-mod report;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use corten_api::api::core::v1::ObjectReference;
+use corten_api::well_known::{INGRESS_ERROR_ANNOTATION, INGRESS_PORTS_ANNOTATION};
 use corten_client::{Client, Informers, NodeAnnotations, keep_node_annotations};
 use corten_routes::Table;
 use corten_supervisor::MoveToCgroup;
@@ -24,7 +24,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::protocol::{Problem, Request, Traffic};
 use process::ProxyProcess;
 pub use process::stop_proxy;
-use report::Report;
 
 /// The kernel has no event for a port that becomes free.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -152,9 +151,10 @@ impl<'a> State<'a> {
         loop {
             let (table, mut has_failed) = (tables.borrow_and_update().clone(), false);
             if let Some(table) = table {
-                let report = self.reconcile(table).await;
-                has_failed = report.error.is_some();
-                let annotations = report.into_annotations();
+                let error = self.reconcile(table).await;
+                has_failed = error.is_some();
+                let ports = self.sockets.keys().map(u16::to_string).reduce(|list, port| format!("{list},{port}"));
+                let annotations = vec![(INGRESS_PORTS_ANNOTATION, ports), (INGRESS_ERROR_ANNOTATION, error)];
                 reports.send_if_modified(|last| std::mem::replace(last, annotations.clone()) != annotations);
             }
             let retry = tokio::time::Instant::now() + RETRY_DELAY;
@@ -185,8 +185,9 @@ impl<'a> State<'a> {
         }
     }
 
+    /// Applies the table, and returns the error to publish on the Node.
     #[tracing::instrument(name = "routes", level = "debug", skip_all, fields(sites = table.sites.len()))]
-    async fn reconcile(&mut self, table: Table) -> Report {
+    async fn reconcile(&mut self, table: Table) -> Option<String> {
         let mut error = None;
         self.sockets.retain(|port, _| table.settings.ports.contains_key(port));
         for port in table.settings.ports.keys() {
@@ -208,7 +209,7 @@ impl<'a> State<'a> {
             }
         }
         tracing::debug!(error, "applied the routing table");
-        Report { ports: self.sockets.keys().copied().collect(), error }
+        error
     }
 
     async fn configure(&mut self, table: Table) -> io::Result<()> {
