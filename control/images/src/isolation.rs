@@ -8,7 +8,7 @@ use corten_store::Snapshot;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::ClusterRegistry;
+use crate::registry::ClusterRegistry;
 use crate::user::{GROUP, RESOURCE, owners, split};
 
 impl ImagePolicy for ClusterRegistry {

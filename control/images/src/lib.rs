@@ -3,6 +3,7 @@
 mod copies;
 mod isolation;
 mod names;
+mod registry;
 mod repositories;
 mod resolve;
 mod servers;
@@ -13,29 +14,17 @@ use std::sync::Arc;
 
 use corten_admin_api::images::RegistryNames;
 use corten_admin_api::routes;
-use corten_apiserver::{Caller, Extension, Incoming, Response};
 use corten_base::Random;
 use corten_health::Health;
 use corten_image::DiskReserve;
 use corten_jobs::RunsOn;
-use corten_registry::{Cluster, Limits, Registry, User};
+use corten_registry::{Cluster, Limits, Registry};
 use corten_server::ServerContext;
 use corten_store::Format;
-use futures::future::BoxFuture;
 
 pub use names::Names;
+pub use registry::ClusterRegistry;
 pub use user::ClusterUser;
-
-/// The running registry.
-#[derive(Clone)]
-pub struct ClusterRegistry {
-    /// Its server.
-    pub cx: Arc<ServerContext>,
-    /// Its content.
-    pub registry: Arc<Registry>,
-    /// Its host names.
-    pub names: Arc<Names>,
-}
 
 /// Adds the registry and the routes, and starts the jobs. Pushes leave `reserve` free.
 pub fn start(
@@ -79,11 +68,4 @@ pub fn start(
 #[must_use]
 pub fn formats() -> Vec<Format> {
     vec![names::HOSTS.format(), copies::INVENTORIES.format(), copies::NAMES.format()]
-}
-
-impl Extension for ClusterRegistry {
-    fn handle(&self, caller: Option<Caller>, request: http::Request<Incoming>) -> BoxFuture<'_, Response> {
-        let user = caller.map(|caller| Box::new(ClusterUser::new(caller, &self.names)) as Box<dyn User>);
-        self.registry.handle(user, request)
-    }
 }

@@ -11,7 +11,7 @@ use corten_server::require_no_path;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::ClusterRegistry;
+use crate::registry::ClusterRegistry;
 use crate::resolve::resolve;
 use crate::user::ClusterUser;
 

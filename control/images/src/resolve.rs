@@ -10,7 +10,7 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use serde_json::{Value, json};
 
-use crate::ClusterRegistry;
+use crate::registry::ClusterRegistry;
 use crate::user::ClusterUser;
 
 /// Returns `isLocal`, which says whether the name is of this registry, and `digest` if the registry has the image.

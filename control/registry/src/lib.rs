@@ -34,7 +34,7 @@ use bytes::Bytes;
 use corten_image::DiskReserve;
 use http_body_util::combinators::UnsyncBoxBody;
 
-pub use cluster::{Cluster, Members, Pushed, Servers, find, find_digests, is_recorded, only_on};
+pub use cluster::{Cluster, Members, Pushed, Servers, find, find_digests, formats, is_recorded, only_on};
 pub use orphans::{former_owner, had_other_owner, had_predecessor};
 pub use prune::Prune;
 pub use server::Registry;
@@ -131,10 +131,4 @@ impl Default for Limits {
             retention: None,
         }
     }
-}
-
-/// Describes the records of this crate.
-#[must_use]
-pub fn formats() -> Vec<corten_store::Format> {
-    cluster::formats().into_iter().chain([orphans::CONTENT.format()]).collect()
 }

@@ -3,9 +3,24 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use corten_api::api::core::v1::Node;
+use corten_api::meta::OwnerReference;
+use corten_node_settings::MemoryQos;
+use kube::ResourceExt;
+
 use crate::allocatable::Allocatable;
 use crate::config::Config;
-use corten_node_settings::MemoryQos;
+
+/// Returns the reference by which an object belongs to a node.
+pub(crate) fn owner_reference(node: &Node) -> OwnerReference {
+    OwnerReference {
+        api_version: "v1".to_owned(),
+        kind: "Node".to_owned(),
+        name: node.name_any(),
+        uid: node.uid().unwrap_or_default(),
+        ..OwnerReference::default()
+    }
+}
 
 /// The node properties needed to prepare containers.
 #[derive(Clone, Debug)]

@@ -4,7 +4,8 @@ use crate::metadata::SourceFile;
 
 /// A text, what to use instead, and the files and directories that may contain it.
 const BANNED: &[(&str, &str, &[&str])] = &[
-    ("mountinfo\"", "corten_base::mountinfo", &["core/base/src/mountinfo.rs"]),
+    // The shim includes that file by its path.
+    ("mountinfo\"", "corten_base::mountinfo", &["core/base/src/mountinfo.rs", "node/shim/src/../../../core/base"]),
     (
         "extension(\"tmp\")",
         "corten_base::write_atomic or a variant",

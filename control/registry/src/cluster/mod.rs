@@ -30,8 +30,8 @@ use crate::{Incoming, Limits};
 pub(crate) use copies::Repair;
 pub(crate) use ledger::{Ledger, MAX_CHANGES};
 pub(crate) use peers::FORWARDED_FOR;
-pub use records::{Pushed, find, find_digests, is_recorded, only_on};
-pub(crate) use records::{formats, manifests as recorded_manifests, repositories as recorded_repositories};
+pub use records::{Pushed, find, find_digests, formats, is_recorded, only_on};
+pub(crate) use records::{manifests as recorded_manifests, repositories as recorded_repositories};
 
 /// The servers by name, each with whether it is alive.
 pub type Members = BTreeMap<String, bool>;

@@ -185,8 +185,10 @@ pub fn only_on(snapshot: &Snapshot, members: &Members, server: &str) -> BTreeSet
     manifests.filter_map(|(key, _)| Some(key.split_once('@')?.0.to_owned())).collect()
 }
 
-pub(crate) fn formats() -> [Format; 2] {
-    [MANIFESTS.format(), TAGS.format()]
+/// Describes the records of this crate.
+#[must_use]
+pub fn formats() -> Vec<Format> {
+    vec![MANIFESTS.format(), TAGS.format(), crate::orphans::CONTENT.format()]
 }
 
 fn stored_manifest(name: &Name, digest: &str) -> Record<ManifestRecord> {

@@ -10,7 +10,7 @@ use corten_api::api::coordination::v1::{Lease, LeaseSpec};
 use corten_api::api::core::v1::{Node, NodeAddress, NodeStatus, ObjectReference};
 use corten_api::ip_family::{IpFamily, parse_range};
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use corten_api::meta::{MicroTime, ObjectMeta, OwnerReference};
+use corten_api::meta::{MicroTime, ObjectMeta};
 use corten_api::node_network::{EXTERNAL_IP_ANNOTATION, annotation, internal_ips};
 use corten_base::{Backoff, chain};
 use corten_client::{Api, Informer, Recorder, reference};
@@ -189,7 +189,7 @@ impl NodeStatusManager {
                 ..LeaseSpec::default()
             };
             // A recreated Node has a new UID, and the lease is garbage-collected with its owner.
-            let owners = self.nodes.get("", name).map(|node| vec![owner(&node)]);
+            let owners = self.nodes.get("", name).map(|node| vec![crate::node_info::owner_reference(&node)]);
             let mut change = json!({"spec": spec});
             if let Some(owners) = &owners {
                 change["metadata"] = json!({"ownerReferences": owners});
@@ -415,16 +415,6 @@ fn pod_cidrs(node: &Node) -> Result<Vec<PodRange>, String> {
         .ok_or_else(|| format!("the node's podCIDR {text:?} is not an IPv4 CIDR such as 10.42.0.0/24"))?;
     let second = IpFamily::V6.find_range(spec.pod_cidrs.iter().flatten().filter_map(|text| parse_range(text)));
     Ok([first].into_iter().chain(second).collect())
-}
-
-pub(crate) fn owner(node: &Node) -> OwnerReference {
-    OwnerReference {
-        api_version: "v1".to_owned(),
-        kind: "Node".to_owned(),
-        name: node.name_any(),
-        uid: node.uid().unwrap_or_default(),
-        ..OwnerReference::default()
-    }
 }
 
 /// Retries with backoff until success. Returns the number of failures.

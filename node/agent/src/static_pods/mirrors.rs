@@ -143,7 +143,7 @@ fn plan(static_pods: &[Arc<Pod>], mirrors: &[Arc<Pod>], is_running: impl Fn(&str
 fn build_mirror(pod: &Pod, node: &Node) -> Pod {
     let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
     annotations.insert(MIRROR_ANNOTATION.to_owned(), pod.uid().unwrap_or_default());
-    let owner = OwnerReference { controller: Some(true), ..crate::node::owner(node) };
+    let owner = OwnerReference { controller: Some(true), ..crate::node_info::owner_reference(node) };
     let metadata = ObjectMeta {
         uid: None,
         annotations: Some(annotations),

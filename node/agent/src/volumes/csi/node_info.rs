@@ -88,7 +88,7 @@ impl NodeInfoManager {
         let api: Api<CSINode> = Api::all(self.sources.client().clone());
         let failed = |error: &kube::Error| format!("cannot write the CSINode: {}", error_message(error));
         let name = self.sources.node_name();
-        let owner = crate::node::owner(&self.sources.fetch_node().await?);
+        let owner = crate::node_info::owner_reference(&self.sources.fetch_node().await?);
         for _ in 0..MAX_ATTEMPTS {
             let found = api.get_opt(name).await.map_err(|error| failed(&error))?;
             let drivers = next(found.as_ref().map_or(&[], |found| &found.spec.drivers));
