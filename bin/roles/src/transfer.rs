@@ -46,10 +46,10 @@ fn start(layout: &Layout) -> io::Result<tokio::net::UnixStream> {
     command.arg(serde_json::to_string(layout)?);
     let mut child = command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).spawn()?;
     let span = tracing::debug_span!("transfer", pid = child.id());
-    tracing::debug!(parent: &span, "started a session of a backup, a restore or a move");
+    span.in_scope(|| tracing::debug!("started a session of a backup, a restore or a move"));
     tokio::spawn(async move {
         let status = child.wait().await;
-        tracing::debug!(parent: span, ?status, "the session has ended");
+        span.in_scope(|| tracing::debug!(?status, "the session has ended"));
     });
     ours.set_nonblocking(true)?;
     tokio::net::UnixStream::from_std(ours)

@@ -91,8 +91,8 @@ impl Controller {
                     let table = if reader.needs_version_1 { table.map(version_1::convert) } else { table };
                     if let Some(update) = table.as_ref().and_then(|table| table.changes_since(sent.as_ref())) {
                         let line = update.to_line();
-                        let span = tracing::debug_span!("routes", node = reader.node);
-                        tracing::debug!(parent: span, bytes = line.len(), "sending the changes of the routing table");
+                        let _span = tracing::debug_span!("routes", node = reader.node).entered();
+                        tracing::debug!(bytes = line.len(), "sending the changes of the routing table");
                         return Some((line.into(), (plans, table, reader)));
                     }
                     plans.changed().await.ok()?;
