@@ -8,7 +8,8 @@ const HEADER: &str = "# Records in the store
 <!-- Generated from the declarations that bin/roles/src/formats.rs lists. -->
 
 The servers keep this state as JSON beside the Kubernetes objects. A key that ends with a slash is a prefix. A server that cannot read a
-user, a revocation, an upgrade, a rotation or the alerts names the record, and leaves it as it is. It refuses that user's requests.
+user, a revocation, an upgrade, a rotation or the alerts names the record, and leaves it as it is.
+While the record of a user's revocation is unreadable, that user's requests fail with 503.
 The [other formats](../operations/upgrade.md#format-versions) have their versions too.
 
 | Content | Key | Version |
