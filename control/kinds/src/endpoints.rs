@@ -86,9 +86,7 @@ fn validate_subset(subset: &EndpointSubset, is_api_server: bool, path: &str, err
         match port.name.as_deref().unwrap_or_default() {
             "" if ports.len() > 1 => errs.required(format!("{path}.name"), ""),
             "" => {}
-            name => {
-                text::dns_label(name, format_args!("{path}.name"), errs);
-            }
+            name => text::dns_label(name, format_args!("{path}.name"), errs),
         }
         net::validate_port_number(port.port, &format!("{path}.port"), errs);
         net::validate_protocol(port.protocol.as_deref().unwrap_or_default(), &format!("{path}.protocol"), errs);

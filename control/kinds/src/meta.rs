@@ -103,9 +103,7 @@ pub(crate) fn validate_custom(
     }
     match meta.name.as_deref() {
         None | Some("") => errs.required("metadata.name", "name or generateName is required"),
-        Some(name) => {
-            text::report(name_problems(name, rule), name, "metadata.name", errs);
-        }
+        Some(name) => text::report(name_problems(name, rule), name, "metadata.name", errs),
     }
     if let (Scope::Namespaced, Some(namespace)) = (scope, meta.namespace.as_deref()) {
         text::dns_label(namespace, "metadata.namespace", errs);

@@ -134,9 +134,7 @@ pub(crate) fn port_name_problems(name: &str) -> Vec<String> {
 pub(crate) fn validate_port_or_name(port: &IntOrString, path: &str, errs: &mut FieldErrors) {
     match port {
         IntOrString::Int(number) => self::validate_port_number(*number, path, errs),
-        IntOrString::String(name) => {
-            text::report(port_name_problems(name), name, path, errs);
-        }
+        IntOrString::String(name) => text::report(port_name_problems(name), name, path, errs),
     }
 }
 

@@ -9,8 +9,8 @@ use serde_json::Value;
 use super::prepare::Stored;
 use super::{Intent, MAX_ATTEMPTS, Outcome, Pipeline, Write, Written};
 use crate::admission::{AdmissionRequest, quota};
+use crate::storage;
 use crate::storage::commit::{self, Commit, CommitResult};
-use crate::storage::{self};
 
 /// The store change that an admitted write requires.
 pub(super) enum Change {

@@ -26,7 +26,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::context::{Context, Error};
-use crate::controller_ref::{self};
+use crate::controller_ref;
 use crate::failed_pod_backoff::FailedPodBackoff;
 use crate::history::{self, History, REVISION_HASH_LABEL};
 use crate::pods::phase;

@@ -20,7 +20,7 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::json;
 
 use crate::context::{Context, Error, ignore_not_found, is_namespace_terminating};
-use crate::controller_ref::{self};
+use crate::controller_ref;
 use crate::{owners, statuses};
 use plan::{Op, Plan, View, is_recreate, plan};
 use status::{CREATE_ERROR, with_create_error};

@@ -9,9 +9,9 @@ use corten_base::Timestamp;
 use serde_json::Value;
 
 use super::policies;
-use super::rules::{self};
+use super::rules;
 use crate::kind::Kind;
-use crate::selectors::{self};
+use crate::selectors;
 use crate::table::{AGE, NAME, column};
 use crate::{ColumnHead, text};
 

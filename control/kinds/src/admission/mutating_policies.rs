@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::expressions::{ExpressionCompiler, ExpressionRole, InvalidExpressions};
 use super::policies::{self, param_cell};
-use super::rules::{self};
+use super::rules;
 use crate::kind::Kind;
 use crate::table::{AGE, NAME, column, number};
 use crate::{ColumnHead, text};

@@ -11,7 +11,7 @@ use corten_api::field::FieldErrors;
 use corten_api::label;
 
 use crate::counts::max_items;
-use crate::selectors::{self};
+use crate::selectors;
 use crate::{net, text};
 
 const MAX_MATCH_CONDITIONS: usize = 64;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::expressions::{ExpressionCompiler, ExpressionRole, InvalidExpressions};
 use super::policies::{self, param_cell};
-use super::rules::{self};
+use super::rules;
 use crate::kind::{InitialStatus, Kind};
 use crate::table::{AGE, NAME, column, number};
 use crate::{ColumnHead, Subresource, WriteContext, text};

@@ -16,10 +16,10 @@ use serde_json::{Value, json};
 
 use super::expressions::InvalidExpressions;
 use super::policies;
-use super::rules::{self};
+use super::rules;
 use crate::kind::Kind;
 use crate::meta::rfc_1035_problems;
-use crate::selectors::{self};
+use crate::selectors;
 use crate::table::{AGE, NAME, number};
 use crate::{ColumnHead, text};
 

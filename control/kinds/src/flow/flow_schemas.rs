@@ -153,15 +153,11 @@ fn validate_subject(subject: &Subject, path: &str, errs: &mut FieldErrors) {
         match account.name.as_str() {
             "" => errs.required(format!("{path}.name"), ""),
             "*" => {}
-            name => {
-                text::subdomain(name, format_args!("{path}.name"), errs);
-            }
+            name => text::subdomain(name, format_args!("{path}.name"), errs),
         }
         match account.namespace.as_str() {
             "" => errs.required(format!("{path}.namespace"), "must specify namespace for service account"),
-            name => {
-                text::dns_label(name, format_args!("{path}.namespace"), errs);
-            }
+            name => text::dns_label(name, format_args!("{path}.namespace"), errs),
         }
     }
     for (field, name) in [

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::kind::{Kind, names_of};
 use crate::net;
-use crate::selectors::{self};
+use crate::selectors;
 use crate::table::{AGE, NAME, column, selector};
 use crate::{ColumnHead, text};
 

@@ -173,9 +173,7 @@ pub(crate) fn validate_toleration(toleration: &Toleration, path: &str, errs: &mu
         errs.invalid(format!("{path}.effect"), effect, "effect must be 'NoExecute' when `tolerationSeconds` is set");
     }
     match operator {
-        "Equal" | "" => {
-            text::label_value(value, &operator_path, errs);
-        }
+        "Equal" | "" => text::label_value(value, &operator_path, errs),
         "Exists" if !value.is_empty() => {
             errs.invalid(operator_path, value, "value must be empty when `operator` is 'Exists'");
         }

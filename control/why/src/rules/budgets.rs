@@ -1,7 +1,7 @@
 //! PodDisruptionBudgets. One that allows no eviction may be intended, so lists do not include them.
 
 use super::finding::Diagnosis;
-use super::text::{self};
+use super::text;
 use super::{Context, SETTLE_SECONDS, conditions};
 use crate::object::Object;
 use crate::report::{Cause, Finding, Source};

@@ -1,7 +1,7 @@
 //! Custom resources and other kinds without a rule of their own: what they own, and their conventional conditions.
 
 use super::finding::Diagnosis;
-use super::text::{self};
+use super::text;
 use super::{Context, JOB, STUCK_SECONDS, scope};
 use crate::object::{Condition, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};

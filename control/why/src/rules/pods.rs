@@ -4,7 +4,7 @@ use corten_client::EventCode;
 
 use super::containers::Container;
 use super::finding::Diagnosis;
-use super::text::{self};
+use super::text;
 use super::{CLAIM, Context, NODE, STUCK_SECONDS, containers, network_policies, nodes, probes, references, scheduling};
 use crate::messages::nodes::Eviction;
 use crate::messages::{self, Code};

@@ -1,7 +1,7 @@
 //! Warning events and bad conditions for which there is no rule. They are shown as they are.
 
 use super::ingresses::gateways;
-use super::text::{self};
+use super::text;
 use super::{Context, INGRESS, NODE, STUCK_SECONDS, conditions, probes, scope};
 use crate::object::{Event, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};

@@ -10,7 +10,7 @@ use http::header::ACCEPT;
 use serde_json::{Value, json};
 
 use super::{options, read};
-use crate::authz::{self};
+use crate::authz;
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::{Query, Request};

@@ -8,7 +8,7 @@ use http::StatusCode;
 use http::header::ACCEPT;
 use serde_json::Value;
 
-use crate::authz::{self};
+use crate::authz;
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;
 use crate::http::request::Request;

@@ -11,7 +11,7 @@ use http::header::ACCEPT;
 use serde_json::{Value, json};
 
 use super::Handlers;
-use super::components::{self};
+use super::components;
 use super::subresources::binding;
 use crate::encoding::{decode, encode};
 use crate::http::negotiate;

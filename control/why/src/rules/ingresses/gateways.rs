@@ -5,7 +5,7 @@ use crate::object::{Object, RouteReference};
 use crate::optional::OrEmpty;
 use crate::report::{Cause, Finding, Source};
 use crate::rules::finding::Diagnosis;
-use crate::rules::text::{self};
+use crate::rules::text;
 use crate::rules::{Context, SERVICE, SETTLE_SECONDS, conditions, services};
 use crate::snapshot::Lookup;
 

@@ -1,7 +1,7 @@
 //! CSI volume teardown: unpublish and unstage.
 
 use std::fs;
-use std::io::{self};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
