@@ -4,6 +4,8 @@
 pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// Annotation of a claim: the node for which its volume is provisioned.
 pub const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";
+/// Annotation of a claim that gets no empty volume, because `corten volume import` will bring its data.
+pub const AWAIT_IMPORT_ANNOTATION: &str = "corten.dev/await-import";
 /// Label with the tool that manages an object.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 /// Value of [`MANAGED_BY_LABEL`] in the objects of a compose project, and their field manager.

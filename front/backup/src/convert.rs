@@ -16,6 +16,7 @@ use crate::workloads;
 /// The class that volumes are converted to.
 pub(crate) struct Class {
     pub(crate) name: String,
+    pub(crate) reclaim_policy: String,
     /// Set if its volumes are images.
     csi: Option<Value>,
 }
@@ -30,13 +31,15 @@ impl Class {
         let parameters = StorageClass(class).parameters().into_iter().flatten();
         let parameters = parameters.map(|(key, value)| (key.clone(), text(value).to_owned())).collect();
         let csi = (provisioner == DRIVER).then(|| corten_api::volume_class::csi_source("", &parameters));
-        Ok(Self { name: wanted.to_owned(), csi: csi.transpose().map_err(anyhow::Error::msg)? })
+        let reclaim_policy = StorageClass(class).reclaim_policy().to_owned();
+        Ok(Self { name: wanted.to_owned(), reclaim_policy, csi: csi.transpose().map_err(anyhow::Error::msg)? })
     }
 
     /// Returns the class that a volume has.
     pub(crate) fn of(volume: &Value) -> Self {
         let csi = Volume(volume).csi().map(|csi| csi.0.clone());
-        Self { name: Volume(volume).class().unwrap_or_default().to_owned(), csi }
+        let reclaim_policy = Volume(volume).reclaim_policy().to_owned();
+        Self { name: Volume(volume).class().unwrap_or_default().to_owned(), reclaim_policy, csi }
     }
 
     /// Changes a volume whose data is on `node`.

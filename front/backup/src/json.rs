@@ -13,19 +13,13 @@ use corten_api::well_known::{
     RETAIN_UNTIL_ANNOTATION, VOLUME_NODE_LABEL,
 };
 use corten_base::Timestamp;
+pub(crate) use corten_cli::portable::{remove, renew};
 use serde_json::{Value, json};
 
 use crate::views::{Object, Pod, Reference, Source, Volume};
 
 /// The time after a restore in which no controller deletes a volume's data.
 pub(crate) const RETAIN_PERIOD: Duration = Duration::from_hours(24);
-
-/// Removes fields from the object at a JSON pointer.
-pub(crate) fn remove(object: &mut Value, pointer: &str, fields: &[&str]) {
-    if let Some(map) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
-        map.retain(|field, _| !fields.contains(&field.as_str()));
-    }
-}
 
 pub(crate) fn set_annotation(object: &mut Value, key: &str, value: impl Into<Value>) {
     object["metadata"]["annotations"][key] = value.into();
@@ -174,16 +168,4 @@ pub(crate) fn unbind_pod(pod: &mut Value) -> bool {
     remove(pod, "/spec", &["nodeName"]);
     pod["status"] = json!({"phase": "Pending", "qosClass": Pod(pod).qos_class()});
     controller(pod).is_none() && !is_terminating(pod)
-}
-
-/// Removes what the cluster has added to an object, so that it can be created again.
-pub(crate) fn renew(object: &mut Value) {
-    let kept = ["name", "namespace", "labels", "annotations"];
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.retain(|field, _| kept.contains(&field.as_str()));
-    }
-    remove(object, "", &["status"]);
-    if kind(object) == "Pod" {
-        remove(object, "/spec", &["nodeName", "ephemeralContainers"]);
-    }
 }

@@ -1,4 +1,4 @@
-//! Backs up a whole cluster to a restic repository, restores it, and moves volumes between nodes.
+//! Backs up a whole cluster to a restic repository, restores it, and imports or moves volumes.
 //!
 //! It runs in a command on a server, never in the cluster's process. It reaches objects through the API, and each
 //! node's files through a session of corten-transfer.
@@ -23,10 +23,12 @@ mod repository;
 mod accept;
 mod adopt;
 mod cluster;
+mod copy;
 mod workloads;
 
 mod convert;
 mod create;
+mod import;
 mod maintain;
 mod move_volumes;
 mod restore;
@@ -35,6 +37,7 @@ mod volumes;
 pub use accept::accept_copy;
 pub use cluster::{Cluster, TlsPort};
 pub use create::create;
+pub use import::import_volume;
 pub use maintain::{list, pin, prune, record_attempt, report_attempt, run_scheduled, verify};
 pub use move_volumes::move_volumes;
 pub use objects::{Edit, server_addresses};

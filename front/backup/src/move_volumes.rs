@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use corten_api::well_known::MOVING_FROM_ANNOTATION;
 use corten_cli::{format_size, printable};
 use corten_client::Wait;
-use corten_transfer::{CHUNK_BYTES, Client, Item, Listed, Pass, Place, Usage};
+use corten_transfer::{Client, Place, Usage};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, NODES, VOLUMES};
@@ -288,44 +288,10 @@ impl Mover<'_> {
 
 impl Copy {
     fn send(&self, destination: &Client) -> anyhow::Result<()> {
-        let progress = Progress::start(&self.label, self.bytes);
-        self.client.open(vec![self.place.clone()])?;
-        self.client.list(0, Pass::Live, i64::MIN)?;
         match (&self.place, self.image_bytes) {
             (Place::Volume(name), Some(bytes)) => destination.receive_image(name, bytes)?,
             _ => destination.receive(&self.place, self.disk_bytes)?,
         }
-        loop {
-            let batch = self.client.next()?;
-            let mut items = Vec::new();
-            let mut pending = 0;
-            for item in batch.items {
-                let (entry, mut content) = match item {
-                    Listed::Entry(entry, content) => (entry, content),
-                    Listed::Unreadable(why) => bail!("cannot read {}", printable(&why)),
-                    Listed::Mount(path) => bail!("another file system is mounted at {}", printable(&path)),
-                };
-                items.push(Item::Entry(entry.clone()));
-                let mut offset = 0;
-                while offset < entry.size {
-                    let read = || self.client.read(&entry, offset).map(|chunk| (chunk.bytes, chunk.hole.0));
-                    let (chunk, hole) = content.take().map_or_else(read, |bytes| Ok((bytes, 0)))?;
-                    offset += chunk.len() as u64 + hole;
-                    pending += chunk.len();
-                    progress.add(chunk.len() as u64 + hole);
-                    items.push(Item::Content(chunk));
-                    items.extend((hole > 0).then_some(Item::Hole(hole)));
-                    if pending >= CHUNK_BYTES {
-                        destination.write(std::mem::take(&mut items))?;
-                        pending = 0;
-                    }
-                }
-            }
-            destination.write(items)?;
-            if batch.is_last {
-                destination.finish()?.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
-                return Ok(());
-            }
-        }
+        crate::copy::send(&self.client, &self.place, destination, &Progress::start(&self.label, self.bytes))
     }
 }

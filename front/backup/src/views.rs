@@ -105,9 +105,13 @@ views! {
     Claim {
         volume_name / set_volume_name: Option<&'a str> = ["spec", "volumeName"],
         class / set_class: Option<&'a str> = ["spec", "storageClassName"],
+        access_modes: Vec<&'a str> = ["spec", "accessModes"],
+        mode: &'a str = ["spec", "volumeMode"],
+        request: &'a str = ["spec", "resources", "requests", "storage"],
     }
     StorageClass {
         provisioner: &'a str = ["provisioner"],
+        reclaim_policy: &'a str = ["reclaimPolicy"],
         parameters: Option<&'a Map> = ["parameters"],
     }
     /// A pod or a pod template.
@@ -145,14 +149,11 @@ views! {
         job_template: Pod<'a> = ["spec", "jobTemplate", "spec", "template"],
     }
     Job {
-        has_manual_selector: bool = ["spec", "manualSelector"],
         completions: Option<u64> = ["spec", "completions"],
         ttl_seconds / set_ttl_seconds: Option<u64> = ["spec", "ttlSecondsAfterFinished"],
     }
     Service {
         type_ / set_type: &'a str = ["spec", "type"],
-        cluster_ip: &'a str = ["spec", "clusterIP"],
-        selector: Option<&'a Map> = ["spec", "selector"],
     }
     Secret {
         type_: &'a str = ["type"],

@@ -47,6 +47,8 @@ pub enum Command {
     Undo(history::undo::Arguments),
     /// Show or free the disk space of the cluster's image registry
     Registry(registry::Arguments),
+    /// Turn the export of another cluster into manifests for this one, and report what needs a decision
+    Migrate(crate::migrate::Arguments),
     /// Build an image from a Dockerfile, on this node or with a kubeconfig; pods can use it at once
     Build(Box<build::Arguments>),
 }
@@ -71,6 +73,7 @@ impl Command {
             Self::History(arguments) => history::run(&arguments, machine),
             Self::Undo(arguments) => history::undo::run(&arguments, machine),
             Self::Registry(arguments) => registry::run(&arguments, machine),
+            Self::Migrate(arguments) => crate::migrate::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Build(arguments) => block_on(Box::pin(arguments.run(machine))),
         }
     }

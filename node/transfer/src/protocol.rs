@@ -163,7 +163,7 @@ pub struct Captured {
     pub pause: Duration,
 }
 
-/// A part of a tree that is being written, in the order of a listing.
+/// A part of a tree that is being written, in the order of a listing. A directory may come again, to add more to it.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Item {
     /// A file.
@@ -172,6 +172,13 @@ pub enum Item {
     Content(Bytes),
     /// This many zeros in the last regular file.
     Hole(u64),
+    /// A hard link to an earlier file. A node before release 0.3.0 does not know it.
+    Link {
+        /// Its path.
+        path: Bytes,
+        /// The path of that file.
+        target: Bytes,
+    },
 }
 
 /// A part of a file.

@@ -124,6 +124,11 @@ impl<'a> Receiver<'a> {
                     let path = entry.relative_path().to_owned();
                     self.create(entry).with_context(|| format!("cannot create {path:?}"))?;
                 }
+                Item::Link { path, target } => {
+                    self.close_file()?;
+                    let [entry, target] = [path, target].map(|path| Entry { path, ..Entry::default() });
+                    self.link(&entry, &target).with_context(|| format!("cannot create {:?}", entry.relative_path()))?;
+                }
                 Item::Hole(bytes) => {
                     let open = self.file.as_mut().context("a hole without a file")?;
                     (open.length, open.ends_in_hole) = (open.length.saturating_add(bytes), true);
@@ -170,27 +175,41 @@ impl<'a> Receiver<'a> {
         Ok(aside)
     }
 
-    /// Creates an entry in a directory that this receiver has created, and never in place of another one.
-    fn create(&mut self, entry: Entry) -> anyhow::Result<()> {
-        let name = name_of(&entry);
+    /// Returns to the directory of an entry, which this receiver has created.
+    fn enter_parent(&mut self, entry: &Entry) -> anyhow::Result<()> {
+        let name = name_of(entry);
         ensure!(is_name(Path::new(name)), "the name is invalid");
-        if !entry.path.is_empty() {
-            let parent = entry.path[..entry.path.len() - name.len()].strip_suffix(b"/").unwrap_or_default();
-            while self.parents.last().context("its directory is missing")?.1.path != parent {
-                self.leave_directory()?;
-            }
+        let parent = entry.path.strip_suffix(name.as_bytes()).map(|rest| rest.strip_suffix(b"/").unwrap_or_default());
+        while self.parents.last().map(|(_, directory)| &directory.path[..]) != parent {
+            ensure!(!self.parents.is_empty(), "its directory is missing");
+            self.leave_directory()?;
         }
-        // A new image has its tree's directory already.
-        let exists = !std::mem::replace(&mut self.has_root, true) && matches!(self.staging, Staging::Image(..));
+        Ok(())
+    }
+
+    fn link(&mut self, entry: &Entry, target: &Entry) -> anyhow::Result<()> {
+        ensure!(!entry.path.is_empty() && is_name(Path::new(name_of(target))), "the link is invalid");
+        self.enter_parent(entry)?;
+        let (tree, _) = self.parents.first().context("its directory is missing")?;
+        let parent = Path::new(".").join(target.relative_path().parent().context("the link is invalid")?);
+        let directory = open_beneath(tree, &parent, OFlags::DIRECTORY)?;
+        Ok(rustix::fs::linkat(directory, name_of(target), self.current_dir(), name_of(entry), AtFlags::empty())?)
+    }
+
+    /// Creates an entry, never in place of another one. A directory that exists is entered.
+    fn create(&mut self, entry: Entry) -> anyhow::Result<()> {
+        self.enter_parent(&entry)?;
+        let name = name_of(&entry);
+        self.has_root = true;
         let dir = self.current_dir();
         let private = Mode::from_raw_mode(0o700);
         let node = |kind, device| rustix::fs::mknodat(dir, name, kind, private, device);
         match &entry.kind {
             Kind::File => return self.create_file(entry),
             Kind::Directory => {
-                if !exists {
-                    rustix::fs::mkdirat(dir, name, private)?;
-                }
+                // If anything else has the name, opening it fails.
+                rustix::fs::mkdirat(dir, name, private)
+                    .or_else(|error| if error == Errno::EXIST { Ok(()) } else { Err(error) })?;
                 let fd = open_beneath(dir, Path::new(name), OFlags::DIRECTORY)?;
                 self.parents.push((fd, entry));
                 return Ok(());

@@ -44,7 +44,7 @@ fn describe(items: &[Item]) -> Vec<String> {
     let describe = |item: &Item| match item {
         Item::Entry(entry) => format!("{:?}", Entry { changed: (0, 0), inode: 0, ..entry.clone() }),
         Item::Content(bytes) => String::from_utf8_lossy(bytes).replace('\0', ""),
-        Item::Hole(_) => String::new(),
+        Item::Hole(_) | Item::Link { .. } => String::new(),
     };
     items.iter().map(describe).collect()
 }

@@ -106,6 +106,7 @@ pub(super) const SUITES: &[Suite] = &[
             (HA, "ca_rotation::smoke::"),
             (HA, "chaos::procedures::a_short_seed"),
             (HA, "cluster_backup::images::smoke::"),
+            (HA, "cluster_backup::moving_in::an_export"),
             (HA, "cluster_backup::smoke::"),
             (HA, "encryption::smoke::a_rotated_key"),
             (HA, "etcd_api::smoke::"),

@@ -1,5 +1,7 @@
 //! `corten volume`.
 
+use std::path::PathBuf;
+
 use anyhow::ensure;
 use corten_cli::{Output, printable};
 use corten_config::Values;
@@ -35,6 +37,23 @@ pub(super) enum Volume {
         #[command(flatten)]
         server: ServerArguments,
     },
+    /// Fill a claim from a directory or a tar archive; the pods of a new claim start once it is complete
+    Import {
+        /// The claim
+        #[arg(value_name = "NAMESPACE/CLAIM")]
+        claim: String,
+        /// A directory on this server, or a tar archive, plain or with gzip; - is standard input
+        #[arg(default_value = "-")]
+        source: PathBuf,
+        /// The node of a new volume [default: that of a waiting pod, or else this server]
+        #[arg(long)]
+        node: Option<String>,
+        /// Replace the data that the claim has without asking
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        server: ServerArguments,
+    },
     /// Continue a claim from one node's data: after a restore has held it, or if the current copy of a replicated one is lost
     Accept {
         /// The claim
@@ -55,20 +74,28 @@ pub(super) enum Volume {
 }
 
 pub(super) fn run(command: &Volume) -> anyhow::Result<()> {
-    let (Volume::Ls { server, .. } | Volume::Move { server, .. } | Volume::Accept { server, .. }) = command;
+    let (Volume::Ls { server, .. }
+    | Volume::Move { server, .. }
+    | Volume::Import { server, .. }
+    | Volume::Accept { server, .. }) = command;
     let cluster = Server::load(server, &Values::default())?.cluster()?;
     match command {
         Volume::Ls { output, .. } => corten_cluster_backup::list_volumes(&cluster, *output)?,
         Volume::Move { claims, from, to, class, .. } => {
             corten_cluster_backup::move_volumes(&cluster, claims, from.as_deref(), to.as_deref(), class.as_deref())?;
         }
+        Volume::Import { claim, source, node, yes, .. } => {
+            corten_cluster_backup::import_volume(&cluster, claim, source, node.as_deref(), |it| confirm(it, *yes))?;
+        }
         Volume::Accept { claim, node, force, yes, .. } => {
-            corten_cluster_backup::accept_copy(&cluster, claim, node, *force, |consequence| {
-                say!("{}", printable(consequence));
-                ensure!(*yes || corten_cli::confirm("nothing was changed; confirm with --yes")?, "nothing was changed");
-                Ok(())
-            })?;
+            corten_cluster_backup::accept_copy(&cluster, claim, node, *force, |it| confirm(it, *yes))?;
         }
     }
+    Ok(())
+}
+
+fn confirm(consequence: &str, is_confirmed: bool) -> anyhow::Result<()> {
+    say!("{}", printable(consequence));
+    ensure!(is_confirmed || corten_cli::confirm("nothing was changed; confirm with --yes")?, "nothing was changed");
     Ok(())
 }

@@ -16,7 +16,7 @@ use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, P
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::local_volume::{DRIVER, SOURCE_ATTRIBUTE, SUPPORT_ANNOTATION, attribute};
 use corten_api::replication::{self, Replication};
-use corten_api::well_known::SELECTED_NODE_ANNOTATION;
+use corten_api::well_known::{AWAIT_IMPORT_ANNOTATION, SELECTED_NODE_ANNOTATION};
 use corten_client::{Api, EventCode, Informer, Key, Next, error_message, reference};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
@@ -34,6 +34,8 @@ use plan::{FINALIZER, NODE_LABEL, VolumeAction, provision, root_dir, volume_acti
 const SOURCE_INTERVAL: Duration = Duration::from_secs(3);
 /// How often a replicated claim looks whether the cluster has the nodes for it.
 const REPLICATION_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval at which the event of a claim that waits for an import is renewed.
+const IMPORT_INTERVAL: Duration = Duration::from_mins(10);
 
 pub(crate) async fn run(cx: Context) {
     let (claims, volumes) = (cx.informers.get::<PersistentVolumeClaim>(), cx.informers.get::<PersistentVolume>());
@@ -126,6 +128,17 @@ impl Caches {
     async fn sync_claim(&self, cx: &Context, claim: &PersistentVolumeClaim) -> Result<Next, Error> {
         let class = self.classes.get("", class_of_claim(claim));
         let selected = annotation(&claim.metadata, SELECTED_NODE_ANNOTATION).unwrap_or_default();
+        if class.as_ref().is_some_and(|class| is_built_in(&class.provisioner))
+            && claim.annotations().contains_key(AWAIT_IMPORT_ANNOTATION)
+        {
+            let key = format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name_any());
+            let why = format!(
+                "the claim waits for `corten volume import {key}`; to start empty, remove its annotation \
+                 {AWAIT_IMPORT_ANNOTATION}"
+            );
+            warn(cx, claim, &why, Some(EventCode::DataSourceUnavailable));
+            return Ok(Next::RequeueAfter(IMPORT_INTERVAL));
+        }
         let mut source = None;
         match &class {
             Some(class) if class.provisioner == DRIVER => {

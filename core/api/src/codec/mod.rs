@@ -7,7 +7,7 @@ mod yaml;
 pub use conform::conform;
 pub(crate) use conform::conform_partial;
 pub use parse::json;
-pub use yaml::yaml;
+pub use yaml::{yaml, yaml_documents};
 
 /// Maximum number of values in a document. A few bytes of input can take hundreds once decoded.
 pub const MAX_VALUES: usize = 200_000;

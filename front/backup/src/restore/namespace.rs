@@ -1,25 +1,12 @@
 //! Chooses and prepares the objects that return to a namespace.
 
 use corten_api::well_known::{COMPOSE_PROJECT_LABEL, FINISHED_PODS_ANNOTATION};
+use corten_cli::portable;
 use serde_json::{Value, json};
 
 use super::previews;
-use crate::json::{self, annotation, controller, has_condition, name};
-use crate::views::{Job, Object, Pod, Reference, Secret, Service, Workload};
-
-/// Dependencies come first. Kinds that are not listed follow the empty name.
-const ORDER: [&str; 10] = [
-    "ServiceAccount",
-    "Secret",
-    "ConfigMap",
-    "LimitRange",
-    "Role",
-    "RoleBinding",
-    "NetworkPolicy",
-    "Service",
-    "",
-    "ResourceQuota",
-];
+use crate::json::{self, annotation, controller, name};
+use crate::views::{Object, Pod, Reference, Secret, Service, Workload};
 
 /// The fields that only a Service with an external address may have.
 const EXTERNAL_FIELDS: [&str; 7] = [
@@ -72,8 +59,7 @@ pub(super) fn prepare(objects: &[Value], from: &str, to: &str) -> (Vec<Prepared>
             }
         }
     }
-    let position = |kind: &str| ORDER.iter().position(|listed| *listed == kind);
-    prepared.sort_by_key(|prepared| position(json::kind(&prepared.object)).or(position("")));
+    prepared.sort_by_key(|prepared| portable::creation_order(&prepared.object));
     (prepared, notes)
 }
 
@@ -83,32 +69,12 @@ impl Prepared {
         json::renew(&mut object);
         object["metadata"]["namespace"] = json!(to);
         rename_project(&mut object, from, to);
-        json::remove(&mut object, "/metadata/annotations", &["deployment.kubernetes.io/revision"]);
-        match json::kind(saved) {
-            "Service" if Service(saved).cluster_ip() != "None" => {
-                json::remove(&mut object, "/spec", &["clusterIP", "clusterIPs"]);
-            }
-            "Job" if !Job(saved).has_manual_selector() => {
-                json::remove(&mut object, "/spec", &["selector"]);
-                for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
-                    json::remove(&mut object, labels, &["controller-uid", "batch.kubernetes.io/controller-uid"]);
-                }
-            }
-            "RoleBinding" => {
-                let subjects = object.get_mut("subjects").and_then(Value::as_array_mut).into_iter().flatten();
-                subjects
-                    .filter(|subject| Reference(subject).namespace() == from)
-                    .for_each(|subject| Reference::set_namespace(subject, to));
-            }
-            "PersistentVolumeClaim" => {
-                json::remove(&mut object, "/spec", &["volumeName", "dataSource", "dataSourceRef"]);
-                if let Some(annotations) = object["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
-                    let prefixes =
-                        ["pv.kubernetes.io/", "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-p"];
-                    annotations.retain(|key, _| !prefixes.iter().any(|prefix| key.starts_with(prefix)));
-                }
-            }
-            _ => {}
+        portable::release(&mut object);
+        if json::kind(saved) == "RoleBinding" {
+            let subjects = object.get_mut("subjects").and_then(Value::as_array_mut).into_iter().flatten();
+            subjects
+                .filter(|subject| Reference(subject).namespace() == from)
+                .for_each(|subject| Reference::set_namespace(subject, to));
         }
         let owners = Object(saved).owners().iter().map(|owner| owner.0.clone()).collect();
         Self { object, uid: Object(saved).uid().to_owned(), owners }
@@ -184,25 +150,14 @@ fn comparable(object: &Value) -> Value {
     object
 }
 
-/// Whether the cluster creates an object by itself, or it must not run again.
+/// Whether an object is left out of the restore, or restored with its data.
 fn is_derived(object: &Value, all: &[Value]) -> bool {
-    let has_selector = |service: &Value| {
-        json::kind(service) == "Service" && name(service) == name(object) && Service(service).selector().is_some()
-    };
-    json::is_terminating(object)
-        || match json::kind(object) {
-            "Event" | "Lease" | "PersistentVolumeClaim" => true,
-            "Pod" => controller(object).is_some() || json::is_finished(object),
-            "ReplicaSet" | "ControllerRevision" | "EndpointSlice" => controller(object).is_some(),
-            "Job" if previews::is_expiry(object) => controller(object).is_some(),
-            "Job" => {
-                controller(object).is_some() || has_condition(object, "Complete") || has_condition(object, "Failed")
-            }
-            "Endpoints" => all.iter().any(has_selector),
-            "ConfigMap" => name(object) == "kube-root-ca.crt",
-            "Secret" => !annotation(object, "kubernetes.io/service-account.uid").is_empty(),
-            _ => false,
-        }
+    match json::kind(object) {
+        "PersistentVolumeClaim" => true,
+        "Job" if previews::is_expiry(object) => controller(object).is_some() || json::is_terminating(object),
+        "Secret" if !annotation(object, "kubernetes.io/service-account.uid").is_empty() => true,
+        _ => portable::is_derived(object, all),
+    }
 }
 
 /// Returns the replicas that a Deployment still needs, if some have finished and must not run again.

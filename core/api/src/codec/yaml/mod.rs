@@ -1,4 +1,4 @@
-//! YAML decoding as Kubernetes does it (`sigs.k8s.io/yaml`): YAML 1.1 scalars, merge keys, and the first document only.
+//! YAML decoding as Kubernetes does it (`sigs.k8s.io/yaml`): YAML 1.1 scalars and merge keys.
 
 mod scalar;
 #[cfg(test)]
@@ -30,15 +30,7 @@ pub fn yaml(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
         }
     }
     let text = decode_text(bytes)?;
-    let options = parser::options! { block_scalar_eof_without_line_feed: true, emit_comments: false };
-    let mut reader = Reader {
-        events: Parser::new_from_str_with_options(&text, options),
-        line: 1,
-        anchors: HashMap::new(),
-        copied_bytes: 0,
-        values: 0,
-        findings: Vec::new(),
-    };
+    let mut reader = Reader::new(&text, MAX_VALUES);
     let value = match reader.next_event()? {
         Event::StreamEnd { .. } => Value::Null,
         event => {
@@ -53,6 +45,21 @@ pub fn yaml(bytes: &[u8]) -> Result<(Value, StrictErrors), DecodeError> {
         }
     };
     Ok((value, StrictErrors { yaml: reader.findings, ..StrictErrors::default() }))
+}
+
+/// Parses all documents of a file, as kubectl does. Duplicate keys are reported.
+pub fn yaml_documents(bytes: &[u8]) -> Result<(Vec<Value>, StrictErrors), DecodeError> {
+    let text = decode_text(bytes)?;
+    // Without aliases, which have their own limit, a text has fewer values than bytes.
+    let (mut reader, mut documents) = (Reader::new(&text, text.len() + MAX_VALUES), Vec::new());
+    loop {
+        match reader.next_event()? {
+            Event::StreamEnd { .. } => {
+                return Ok((documents, StrictErrors { yaml: reader.findings, ..StrictErrors::default() }));
+            }
+            event => documents.push(reader.value(event, 0)?),
+        }
+    }
 }
 
 fn has_floats(value: &Value) -> bool {
@@ -91,6 +98,7 @@ struct Reader<'a> {
     anchors: HashMap<usize, Anchored>,
     copied_bytes: usize,
     values: usize,
+    max_values: usize,
     findings: Vec<String>,
 }
 
@@ -100,6 +108,12 @@ struct Anchored {
 }
 
 impl<'a> Reader<'a> {
+    fn new(text: &'a str, max_values: usize) -> Self {
+        let options = parser::options! { block_scalar_eof_without_line_feed: true, emit_comments: false };
+        let events = Parser::new_from_str_with_options(text, options);
+        Self { events, line: 1, anchors: HashMap::new(), copied_bytes: 0, values: 0, max_values, findings: Vec::new() }
+    }
+
     /// Returns the next event that starts or ends a node, or ends the stream.
     fn next_event(&mut self) -> Result<Event<'a>, DecodeError> {
         while let Some(event) = self.events.next_event() {
@@ -147,7 +161,7 @@ impl<'a> Reader<'a> {
     /// Reads and counts a value of a collection.
     fn member(&mut self, event: Event<'a>, depth: usize) -> Result<Value, DecodeError> {
         self.values += 1;
-        if self.values >= MAX_VALUES { Err(DecodeError::too_many_values()) } else { self.value(event, depth) }
+        if self.values >= self.max_values { Err(DecodeError::too_many_values()) } else { self.value(event, depth) }
     }
 
     fn too_deep(&self) -> DecodeError {

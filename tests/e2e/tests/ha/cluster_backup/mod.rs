@@ -8,6 +8,7 @@ mod faults;
 mod findings;
 mod images;
 mod manual;
+mod moving_in;
 mod rotation;
 mod s3;
 mod server;
