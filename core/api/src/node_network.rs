@@ -10,6 +10,8 @@ use crate::ip_family::IpFamily;
 pub const SITE_LABEL: &str = "corten.dev/site";
 /// Annotation with the `ExternalIP` that the node itself has published, and serves.
 pub const EXTERNAL_IP_ANNOTATION: &str = "corten.dev/external-ip";
+/// Annotation with the addresses of a node whose status a cloud controller manager writes, separated by commas.
+pub const PROVIDED_IP_ANNOTATION: &str = "alpha.kubernetes.io/provided-node-ip";
 /// Annotation with a node's public WireGuard key, in base64.
 pub const PUBLIC_KEY_ANNOTATION: &str = "corten.dev/wireguard-key";
 /// Annotation with a public WireGuard key that the node must replace.
@@ -18,9 +20,14 @@ pub const RETIRED_KEY_ANNOTATION: &str = "corten.dev/retired-wireguard-key";
 pub const UNREACHABLE_PEERS_ANNOTATION: &str = "corten.dev/unreachable-peers";
 
 /// Returns the addresses that the node has on its interfaces. The first is its node IP.
+///
+/// A cloud controller manager may list them as `ExternalIP`, or after others, so the node's own annotation comes first.
 pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> + '_ {
-    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.filter(|address| address.type_ == "InternalIP").filter_map(|address| address.address.parse().ok())
+    let provided = annotation(node, PROVIDED_IP_ANNOTATION);
+    let status = node.status.iter().filter(move |_| provided.is_none());
+    let listed = status.flat_map(|status| status.addresses.iter().flatten()).filter(|it| it.type_ == "InternalIP");
+    let texts = provided.into_iter().flat_map(|all| all.split(',')).chain(listed.map(|it| it.address.as_str()));
+    texts.filter_map(|text| text.parse().ok())
 }
 
 /// Returns the node IP.

@@ -70,8 +70,8 @@ pub struct Config {
     pub unsafe_sysctls: Vec<String>,
     /// Labels of the node beyond the well-known ones.
     pub labels: BTreeMap<String, String>,
-    /// Labels that are set only when the Node is created.
-    pub initial_labels: BTreeMap<String, String>,
+    /// The settings that apply only when the Node is created.
+    pub registration: corten_api::node_registration::Registration,
     /// Source of static pods; `None` if the node has none.
     pub manifests: Option<Manifests>,
     /// Whether plugins may register through sockets under the data directory.

@@ -160,7 +160,7 @@ impl Machine {
             node_ip: IpAddr::V4(options.address),
             second_ip: options.second_address.map(IpAddr::V6),
             external_ip: None,
-            initial_labels: BTreeMap::new(),
+            registration: corten_api::node_registration::Registration::default(),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: options.dir.join("resolv.conf"),

@@ -9,8 +9,7 @@ use std::time::Duration;
 use corten_admin_api::problem::NO_QUORUM;
 use corten_admin_api::routes::{CLUSTER_CONFIG, CLUSTER_INFO};
 use corten_api::api::core::v1::{Node, NodeAddress, NodeStatus};
-use corten_api::meta::ObjectMeta;
-use corten_api::node_network::SITE_LABEL;
+use corten_api::node_registration::Registration;
 use corten_base::{Backoff, Clock, Timestamp};
 use corten_client::{Api, Client};
 use corten_pki::{ClusterCa, NodePki, NodeUsage};
@@ -92,15 +91,11 @@ impl Worker {
     }
 
     /// Creates the Node. Of two machines that join under one name at the same time, only one succeeds here.
-    pub async fn register(&self, address: IpAddr, site: Option<&str>) -> Result<(), Error> {
+    pub async fn register(&self, address: IpAddr, registration: &Registration) -> Result<(), Error> {
         let (name, address) =
             (&self.node_name, NodeAddress { type_: "InternalIP".to_owned(), address: address.to_string() });
-        let labels = site.map(|site| [(SITE_LABEL.to_owned(), site.to_owned())].into());
-        let node = Node {
-            metadata: ObjectMeta { name: Some(name.clone()), labels, ..ObjectMeta::default() },
-            spec: None,
-            status: Some(NodeStatus { addresses: Some(vec![address]), ..NodeStatus::default() }),
-        };
+        let status = Some(NodeStatus { addresses: Some(vec![address]), ..NodeStatus::default() });
+        let node = Node { status, ..registration.node(name) };
         match Api::all(self.client()).create(&PostParams::default(), &node).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {

@@ -272,6 +272,12 @@ impl Network {
         self.state.lineage.get_or_init(|| current);
     }
 
+    /// Sets the stub domains, host entries and rewrites of cluster DNS.
+    pub fn set_dns_rules(&self, rules: Vec<corten_api::dns_rule::DnsRule>) {
+        *self.state.dns.rules.lock() = rules;
+        self.state.dns.names_changed.notify_one();
+    }
+
     /// Replaces the DNS server, without a gap, by one that runs from a copy of its program. Needs [`Self::run`].
     pub async fn run_dns_from(&self, program: std::path::PathBuf) -> Result<(), Error> {
         let (done, replaced) = tokio::sync::oneshot::channel();

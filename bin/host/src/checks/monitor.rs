@@ -141,6 +141,18 @@ impl Monitor {
         faults.chain(deleted).chain(self.site_problem()).collect()
     }
 
+    /// Reports options that came too late, because they apply only when the Node is created.
+    fn registration_problem(&self) -> Option<Problem> {
+        let name = &self.settings().node.name;
+        let mut missing = self.config.started().options.registration().missing_from(&*self.nodes.get("", name)?);
+        // It has a problem of its own.
+        missing.labels.remove(SITE_LABEL);
+        let commands = Some(missing.commands(name)).filter(|commands| !commands.is_empty())?;
+        let message = format!("node {name} existed before its options for labels, taints or a cloud provider were set");
+        let remedy = format!("run `{}`, or remove those options", commands.join("; "));
+        Some(Problem::new(Severity::Warning, "NodeOptionsNotApplied", message, remedy))
+    }
+
     fn site_problem(&self) -> Option<Problem> {
         let given = self.config.started().options.node_site.as_deref()?;
         let name = &self.settings().node.name;
@@ -157,6 +169,7 @@ impl Monitor {
         let mut problems = self.membership_problems();
         problems.extend(self.server.iter().flat_map(|health| health.problems()));
         problems.extend(self.config.problems().borrow().iter().cloned());
+        problems.extend(self.registration_problem());
         problems.extend(self.release.lock().clone());
         problems.extend(super::check(self.settings()));
         problems.extend(self.network.problems().borrow().iter().cloned().map(super::network_problem));

@@ -206,7 +206,7 @@ async fn enroll(layers: &Layers, membership: &Membership, bootstrap: &Bootstrap,
         // A passive copy is followed only by the nodes that have joined it.
         KnownEpoch::load(&settings.paths.pki_dir()).observe(epoch);
         Ok(Worker::new(&membership.server, pki, &settings.node.name, clock)?
-            .register(address, layers.options.node_site.as_deref())
+            .register(address, &layers.options.registration())
             .await?)
     };
     register.await.inspect_err(|_| {

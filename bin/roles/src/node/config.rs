@@ -46,6 +46,10 @@ impl NodeConfig {
         &self.live.started().options
     }
 
+    pub(super) fn subscribe(&self) -> tokio::sync::watch::Receiver<Arc<Configuration>> {
+        self.live.subscribe()
+    }
+
     pub(super) fn node(&self) -> &Identity {
         self.live.started().node()
     }

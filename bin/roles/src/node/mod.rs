@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use corten_agent::Agent;
-use corten_api::node_network::SITE_LABEL;
 use corten_api::pod_options;
 use corten_base::{Tasks, chain};
 use corten_client::{Informers, keep_node_annotations};
@@ -69,6 +68,7 @@ impl OpeningNode {
             let network = join(self.network).await.context("cannot set up the node's network")?;
             network.expect_run();
             network.use_lineage(lineage);
+            resolver::follow_rules(config.subscribe(), Arc::clone(&network), tasks);
             let agent_network = Arc::new(ports::Network::for_agent(Arc::clone(&network)));
             if config.paths().external_runtime.is_some() {
                 let socket = sockets::bind(&config.paths().cni_socket())?;
@@ -114,12 +114,7 @@ impl OpeningNode {
                 node_ip: config.network.node_ip,
                 second_ip: config.network.second_ip,
                 external_ip: config.network.external_ip.map(IpAddr::V4),
-                initial_labels: config
-                    .options()
-                    .node_site
-                    .iter()
-                    .map(|it| (SITE_LABEL.to_owned(), it.clone()))
-                    .collect(),
+                registration: config.options().registration(),
                 cluster_dns: vec![IpAddr::V4(config.network.dns_address)],
                 cluster_domain: config.network.cluster_domain.clone(),
                 resolv_conf: config.network.resolv_conf.clone(),

@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::{ResolvConf, THIS_BINARY, blocking};
+use corten_base::{ResolvConf, THIS_BINARY, Tasks, blocking};
+use corten_config::Configuration;
 use corten_network::{DNS_PROGRAM, Network, Processes};
 use corten_runtime::Executable;
+use tokio::sync::watch;
 
 /// The host's resolver configuration.
 pub(super) const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -24,6 +26,16 @@ pub(super) fn network_processes(run_dir: &Path, cgroup_root: &Path) -> Processes
         run_dir: run_dir.to_owned(),
         move_to_cgroup: Arc::new(move |pid| corten_runtime::move_to_auxiliary_cgroup(&root, pid)),
     }
+}
+
+/// Gives the DNS server the rules of the options, now and whenever they change.
+pub(super) fn follow_rules(mut config: watch::Receiver<Arc<Configuration>>, network: Arc<Network>, tasks: &Tasks) {
+    network.set_dns_rules(config.borrow_and_update().options.dns_rules());
+    tasks.spawn_until_stopped("dns-rules", async move {
+        while config.changed().await.is_ok() {
+            network.set_dns_rules(config.borrow_and_update().options.dns_rules());
+        }
+    });
 }
 
 /// Moves the DNS server to an in-memory copy of this binary. Otherwise `cp` onto the binary of a stopped corten would

@@ -13,6 +13,9 @@ use std::time::Duration;
 use clap::ArgAction;
 use corten_admin_api::files::Files;
 use corten_api::address_range::parse_address_range;
+use corten_api::api::core::v1::Taint;
+use corten_api::dns_rule::DnsRule;
+use corten_api::node_registration::{parse_node_label, parse_taint};
 use corten_api::overlay::{Overlay, VXLAN_PORT};
 use corten_api::quantity::Quantity;
 use corten_backup::Location;
@@ -78,6 +81,21 @@ options! {
         /// by `corten join`]
         #[arg(value_name = "NAME", value_parser = parse::site)]
         node_site: Option<String> = NODE;
+        /// Labels of this node, such as pool=db; they apply when its Node is created
+        #[arg(value_name = "KEY=VALUE", value_delimiter = ',', value_parser = parse_node_label)]
+        #[arg(visible_alias = "node-labels")]
+        node_label: Vec<(String, String)> = NODE;
+        /// Taints of this node, such as pool=db:NoSchedule; they apply when its Node is created
+        #[arg(value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = parse_taint)]
+        #[arg(visible_alias = "register-with-taints")]
+        node_taint: Vec<Taint> = NODE;
+        /// With external, a new Node is tainted until a cloud controller manager has initialized it
+        #[arg(value_name = "NAME", value_parser = ["external"])]
+        cloud_provider: Option<String> = NODE;
+        /// ID of this machine at its cloud provider; applies when its Node is created [default: set by the cloud
+        /// controller manager]
+        #[arg(value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        provider_id: Option<String> = NODE;
         /// Address on which the API, the kubelet API, replication and the health port listen; becomes the node IP
         #[arg(value_name = "ADDRESS", default_value = "0.0.0.0", value_parser = parse::bind_address)]
         bind_address: Ipv4Addr = NODE;
@@ -172,6 +190,15 @@ options! {
         /// Address from the load balancer pool at which the API is served by any server that works
         #[arg(value_name = "ADDRESS", value_parser = parse::unicast_address)]
         api_address: Option<Ipv4Addr> = CLUSTER.inherited();
+        /// Servers to which cluster DNS forwards a zone, such as corp.example=192.0.2.53; the zone . replaces the nodes' servers
+        #[arg(value_name = "ZONE=ADDRESS", value_delimiter = ',', value_parser = DnsRule::forward)]
+        dns_forward: Vec<DnsRule> = CLUSTER.live().default_of_workers();
+        /// Addresses that cluster DNS returns for a name, such as db.corp.example=192.0.2.7 or *.test=192.0.2.8
+        #[arg(value_name = "NAME=ADDRESS", value_delimiter = ',', value_parser = DnsRule::host)]
+        dns_host: Vec<DnsRule> = CLUSTER.live().default_of_workers();
+        /// Names that cluster DNS resolves as another, such as git.example.com=gitea.default.svc.cluster.local
+        #[arg(value_name = "NAME=NAME", value_delimiter = ',', value_parser = DnsRule::rewrite)]
+        dns_rewrite: Vec<DnsRule> = CLUSTER.live().default_of_workers();
         /// Do not add rules for pod traffic to the host's firewall
         #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
         #[arg(hide_default_value = true, hide_possible_values = true)]

@@ -19,6 +19,7 @@ use std::sync::LazyLock;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgAction, CommandFactory};
 use corten_admin_api::files;
+use corten_api::dns_rule::{DnsRule, check_dns_rules};
 
 pub use declarations::Options;
 pub use parse::{CpuManagerPolicy, MemoryReservationPolicy, ShutdownGrace};
@@ -192,8 +193,16 @@ impl Options {
                 self.bind_address
             );
         }
+        check_dns_rules(&self.dns_rules(), crate::network::DOMAIN).map_err(|why| anyhow!(why))?;
+        self.check_registration()?;
         self.check_datastore()?;
         self.node_settings().map(drop)
+    }
+
+    /// Returns the rules that extend cluster DNS.
+    #[must_use]
+    pub fn dns_rules(&self) -> Vec<DnsRule> {
+        [&self.dns_forward[..], &self.dns_host, &self.dns_rewrite].concat()
     }
 
     /// Returns the names and addresses that the options add to the API server's certificate.

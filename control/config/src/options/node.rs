@@ -1,14 +1,42 @@
-//! Node resource options, with the kubelet's names and syntax. Empty list items are ignored, so an empty list disables
-//! a default.
+//! The options of a node's registration and resources, with the kubelet's names and syntax. Empty list items of
+//! resources are ignored, so an empty list disables a default.
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
+use corten_api::node_network::SITE_LABEL;
+use corten_api::node_registration::Registration;
 use corten_node_settings::{self as settings, CpuPolicy, Eviction, ImageGcPolicy, MemoryQos, NodeSettings, Threshold};
 
 use super::{CpuManagerPolicy, MemoryReservationPolicy, Options};
 
 impl Options {
+    /// Returns the settings with which the machine creates its Node.
+    #[must_use]
+    pub fn registration(&self) -> Registration {
+        let site = self.node_site.iter().map(|site| (SITE_LABEL.to_owned(), site.clone()));
+        Registration {
+            labels: self.node_label.iter().cloned().chain(site).collect(),
+            taints: self.node_taint.clone(),
+            provider_id: self.provider_id.clone(),
+            has_cloud_provider: self.cloud_provider.is_some(),
+        }
+    }
+
+    /// Fails if the API server would refuse the Node, or if a label would bypass the checks of its own option.
+    pub(super) fn check_registration(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.node_label.iter().all(|(key, _)| key != SITE_LABEL),
+            "--node-label has {SITE_LABEL}: use --node-site"
+        );
+        for (index, taint) in self.node_taint.iter().enumerate() {
+            let (key, effect) = (&taint.key, &taint.effect);
+            let is_first = self.node_taint[..index].iter().all(|other| other.key != *key || other.effect != *effect);
+            ensure!(is_first, "--node-taint has {key}:{effect} twice: remove one");
+        }
+        Ok(())
+    }
+
     /// Fails if a new node would have fewer addresses than `max-pods`. An existing one may have a larger pod CIDR.
     pub fn check_max_pods(&self) -> anyhow::Result<()> {
         let mask_size = self.node_cidr_mask_size;

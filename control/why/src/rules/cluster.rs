@@ -6,7 +6,7 @@ use corten_admin_api::alerts::ClientCertificate;
 use corten_admin_api::problem::Problem;
 use jiff::Timestamp;
 
-use super::{Context, NODE, nodes, text};
+use super::{Context, NODE, mistakes, nodes, text};
 use crate::facts::{Facts, Server, ServerFault};
 use crate::report::{Cause, Finding, Item, Ref, Report, Source, State};
 use crate::snapshot::Lookup;
@@ -27,7 +27,8 @@ pub(super) fn complete(cx: &Context<'_>, facts: &Facts, report: &mut Report) {
         report.items.insert(0, item(findings));
     }
     let others = [few_servers(facts), single_images(facts), versions(cx), no_target(facts)];
-    report.risks = item(risks.into_iter().chain(others.into_iter().flatten()).collect()).findings;
+    let others = others.into_iter().flatten().chain(mistakes::dns::all(cx));
+    report.risks = item(risks.into_iter().chain(others).collect()).findings;
     report.cluster = Some(facts.redundancy());
 }
 

@@ -68,6 +68,7 @@ const POD: Kind<'_> = ("", "Pod");
 const NODE: Kind<'_> = ("", "Node");
 const NAMESPACE: Kind<'_> = ("", "Namespace");
 const SERVICE: Kind<'_> = ("", "Service");
+const CONFIG_MAP: Kind<'_> = ("", "ConfigMap");
 const CLAIM: Kind<'_> = ("", "PersistentVolumeClaim");
 const VOLUME: Kind<'_> = ("", "PersistentVolume");
 const REPLICATION_CONTROLLER: Kind<'_> = ("", "ReplicationController");

@@ -63,7 +63,8 @@ fn respond(objects: &[Value], uri: &http::Uri) -> (u16, Value) {
         .expect("a resource")
         .1
         .trim_start_matches("namespaces/demo/")
-        .trim_start_matches("namespaces/default/");
+        .trim_start_matches("namespaces/default/")
+        .trim_start_matches("namespaces/kube-system/");
     let parts: Vec<&str> = rest.split('/').collect();
     if objects.iter().any(|object| object["kind"] == "Forbidden" && object["metadata"]["name"] == parts[0]) {
         return (403, json!({"message": "forbidden"}));
@@ -102,7 +103,7 @@ pub(crate) async fn examine_values(objects: Vec<Value>) -> Report {
     let subject = Subject::One {
         group: kind[0].to_owned(),
         resource: kind[2].to_owned(),
-        namespace: is_namespaced(kind[1]).then(|| "demo".to_owned()),
+        namespace: objects[0]["metadata"]["namespace"].as_str().filter(|it| !it.is_empty()).map(str::to_owned),
         name: objects[0]["metadata"]["name"].as_str().expect("a name").to_owned(),
     };
     let service = tower::service_fn(move |request: http::Request<Body>| {

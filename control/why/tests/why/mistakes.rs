@@ -134,3 +134,11 @@ async fn a_restart_is_advised_with_a_caveat_and_only_for_a_workload_with_rollout
         assert!(step.starts_with("First save") && step.contains(expected), "{step}");
     }
 }
+
+#[tokio::test]
+async fn the_configuration_of_another_dns_server_is_reported() {
+    let config = "ConfigMap coredns-custom metadata: {namespace: kube-system}, data: {corp.server: 'corp.test {}'}";
+    check(&[config], "SuspectSetting?").await;
+    check(&[config.replace("kube-system", "demo")], "Healthy").await;
+    check(&[config.replace("coredns-custom", "other")], "Healthy").await;
+}

@@ -334,11 +334,15 @@ impl NodeStatusManager {
             disk_filling: self.inputs.disk_filling.borrow().clone(),
             now: self.config.clock.now(),
         };
-        let mut change = json!({"status": object::status(&self.config, &self.machine, &before, &state)});
+        let mut status = object::status(&self.config, &self.machine, &before, &state);
+        if node.as_deref().is_some_and(|node| object::has_cloud_addresses(node, self.config.node_ip)) {
+            status.addresses = None;
+        }
+        let mut change = json!({"status": status});
         if had_external_ip || self.config.external_ip.is_some() {
             change["metadata"] = json!({"annotations": {EXTERNAL_IP_ANNOTATION: self.config.external_ip}});
         }
-        if let Some(list) = change["status"]["addresses"].as_array_mut() {
+        if let Some(list) = change.pointer_mut("/status/addresses").and_then(serde_json::Value::as_array_mut) {
             let drops_external_ip = had_external_ip && self.config.external_ip.is_none();
             // Addresses are merged by type, so a list with two of one type must be replaced.
             if self.config.second_ip.is_some() || node.as_deref().is_some_and(|node| internal_ips(node).count() > 1) {

@@ -1,13 +1,16 @@
 //! Builds the Node object and its status. Pure.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use corten_api::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
     NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use corten_api::meta::{ObjectMeta, Time};
+use corten_api::meta::Time;
+use corten_api::node_network::{PROVIDED_IP_ANNOTATION, annotation};
+use corten_api::node_registration::UNINITIALIZED_TAINT;
 use corten_api::quantity::Quantity as Amount;
 use corten_base::Timestamp;
 
@@ -26,16 +29,11 @@ const MAX_IMAGES: usize = 50;
 
 /// Returns the Node to register.
 pub(crate) fn object(config: &Config, machine: &Machine) -> Node {
-    Node {
-        metadata: ObjectMeta {
-            name: Some(config.node_name.clone()),
-            labels: Some(config.initial_labels.clone().into_iter().chain(labels(config)).collect()),
-            annotations: Some(annotations(config)),
-            ..ObjectMeta::default()
-        },
-        spec: None,
-        status: Some(fixed_status(config, machine)),
-    }
+    let mut node = config.registration.node(&config.node_name);
+    node.metadata.labels.get_or_insert_default().extend(labels(config));
+    let annotations = annotations(config).into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+    node.metadata.annotations.get_or_insert_default().extend(annotations);
+    Node { status: Some(fixed_status(config, machine)), ..node }
 }
 
 /// Returns the configured and well-known node labels.
@@ -52,13 +50,25 @@ pub(crate) fn labels(config: &Config) -> BTreeMap<String, String> {
     configured.chain(well_known.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
 }
 
-/// Returns the node annotations: the local volume directory, and that this node records the state of its volumes.
-pub(crate) fn annotations(config: &Config) -> BTreeMap<String, String> {
+/// Returns the node annotations: the local volume directory, that this node records the state of its volumes, and the
+/// addresses that a cloud controller manager must keep. `None` removes one.
+pub(crate) fn annotations(config: &Config) -> BTreeMap<&'static str, Option<String>> {
     let dir = local_path_dir(&config.data_dir).to_string_lossy().into_owned();
+    let addresses = Vec::from_iter(config.node_ips().iter().map(ToString::to_string)).join(",");
     BTreeMap::from([
-        ("corten.dev/local-path".to_owned(), dir),
-        ("corten.dev/local-path-state".to_owned(), "recorded".to_owned()),
+        ("corten.dev/local-path", Some(dir)),
+        ("corten.dev/local-path-state", Some("recorded".to_owned())),
+        (PROVIDED_IP_ANNOTATION, config.registration.has_cloud_provider.then_some(addresses)),
     ])
+}
+
+/// Whether a cloud controller manager has taken over the addresses, and still lists the node IP among them.
+pub(crate) fn has_cloud_addresses(node: &Node, node_ip: IpAddr) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    annotation(node, PROVIDED_IP_ANNOTATION).is_some()
+        && taints.all(|taint| taint.key != UNINITIALIZED_TAINT)
+        && addresses.any(|address| address.address.parse() == Ok(node_ip))
 }
 
 /// Go's name of the processor architecture, as Kubernetes uses it.
@@ -232,6 +242,24 @@ fn whole_second(time: Timestamp) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_initialized_node_keeps_its_ip_and_leaves_the_addresses_to_the_cloud_controller() {
+        let node_ip: IpAddr = [203, 0, 113, 7].into();
+        let mut node: Node = serde_json::from_value(serde_json::json!({
+            "metadata": {"annotations": {PROVIDED_IP_ANNOTATION: "203.0.113.7"}},
+            "spec": {"taints": [{"key": UNINITIALIZED_TAINT, "effect": "NoSchedule"}]},
+            "status": {"addresses": [
+                {"type": "ExternalIP", "address": "203.0.113.7"}, {"type": "InternalIP", "address": "10.0.0.7"},
+            ]},
+        }))
+        .expect("a node");
+        assert!(!has_cloud_addresses(&node, node_ip));
+        node.spec = None;
+        assert!(has_cloud_addresses(&node, node_ip));
+        assert!(!has_cloud_addresses(&node, [203, 0, 113, 8].into()));
+        assert_eq!(Vec::from_iter(corten_api::node_network::internal_ips(&node)), [node_ip]);
+    }
 
     #[test]
     fn allocatable_follows_capacity_of_extended_resources() {

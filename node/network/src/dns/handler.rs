@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use corten_api::dns_rule::DnsRule;
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
@@ -15,6 +16,7 @@ use super::encode::fit;
 use super::forward::{Forwarder, Upstreams};
 use super::members::{self, Meaning};
 use super::records::{Answer, Data, Type, Zone};
+use super::rules::{self, Source};
 use super::server::Respond;
 use super::{EMBEDDED_DNS, PORT};
 use crate::service_cache::{Entry, ServiceCache};
@@ -23,21 +25,29 @@ use crate::service_cache::{Entry, ServiceCache};
 const TTL: u32 = 5;
 /// The largest response over UDP.
 const MAX_PAYLOAD: u16 = 1232;
+/// The longest chain of aliases that is followed.
+const MAX_ALIASES: usize = 8;
 
 pub(super) struct Handler {
     zone: Zone,
     cache: Mutex<ServiceCache>,
+    rules: Mutex<Vec<DnsRule>>,
     clients: Clients,
     forwarder: Forwarder,
 }
 
 impl Handler {
     pub(super) fn new(zone: Zone, resolv_conf: PathBuf, clients: Clients) -> Self {
-        Self { forwarder: Forwarder::new(resolv_conf, zone.dns_address), zone, cache: Mutex::default(), clients }
+        let forwarder = Forwarder::new(resolv_conf, zone.dns_address);
+        Self { forwarder, zone, cache: Mutex::default(), rules: Mutex::default(), clients }
     }
 
     pub(super) fn update(&self, entry: Entry) {
         self.cache.lock().set_entry(entry);
+    }
+
+    pub(super) fn set_rules(&self, rules: Vec<DnsRule>) {
+        *self.rules.lock() = rules;
     }
 }
 
@@ -57,91 +67,111 @@ impl Respond for Handler {
         let kind = type_of(question.query_type());
         let client = self.clients.get(address);
         let meaning = client.as_ref().and_then(|it| members::resolve(&self.zone, &self.cache.lock(), it, &name, kind));
-        let zone = self.zone.containing(&name).or(meaning.as_ref().map(|_| self.zone.domain.as_str()));
-        reply.metadata.response_code = match zone {
+        let source = match meaning {
+            Some(Meaning::Records(answer)) => Source::Local(answer),
+            Some(Meaning::Alias(name)) => Source::Local(self.zone.answer(&self.cache.lock(), &name, kind)),
+            None => self.source(&name, kind),
+        };
+        let route = Route { client: client.as_ref(), over_tcp };
+        reply.metadata.response_code = match source {
             _ if header.op_code != OpCode::Query => ResponseCode::NotImp,
             _ if request.version() > 0 => ResponseCode::BADVERS,
-            Some(zone) if question.query_class() == DNSClass::IN => {
-                let answer = match meaning {
-                    Some(Meaning::Records(answer)) => answer,
-                    Some(Meaning::Alias(name)) => self.look_up(&name, kind),
-                    None => self.look_up(&name, kind),
-                };
-                self.answer(&mut reply, zone, question, answer, over_tcp).await
+            Source::Local(answer) if question.query_class() == DNSClass::IN => {
+                self.answer(&mut reply, question, answer, route).await
             }
-            Some(_) => ResponseCode::Refused,
-            None => match self.forward(client, bytes, over_tcp).await.and_then(|it| fit_forwarded(it, limit)) {
-                Some(response) => return Some(response),
-                None => ResponseCode::ServFail,
-            },
+            Source::Local(_) => ResponseCode::Refused,
+            Source::Servers(servers) => {
+                match self.forward(route, servers, bytes).await.and_then(|it| fit_forwarded(it, limit)) {
+                    Some(response) => return Some(response),
+                    None => ResponseCode::ServFail,
+                }
+            }
         };
         shuffle(&mut reply.answers, header.id);
         fit(reply, limit)
     }
 }
 
+/// The properties of a query that decide how it is forwarded.
+#[derive(Clone, Copy)]
+struct Route<'a> {
+    client: Option<&'a Client>,
+    over_tcp: bool,
+}
+
 impl Handler {
-    /// Fills in the records for a name in the cluster's zones.
+    fn source(&self, name: &str, kind: Type) -> Source {
+        rules::source(&self.rules.lock(), &self.zone, &self.cache.lock(), name, kind)
+    }
+
+    /// Fills in the records of a local answer, and those of its aliases, which stub resolvers do not follow themselves.
     async fn answer(
         &self,
         reply: &mut Message,
-        zone: &str,
         question: &Query,
-        answer: Answer,
-        over_tcp: bool,
+        mut answer: Answer,
+        route: Route<'_>,
     ) -> ResponseCode {
         reply.metadata.authoritative = true;
-        let alias =
-            answer.records.iter().find_map(|data| if let Data::Cname(to) = data { Some(to.clone()) } else { None });
-        reply.answers.extend(answer.records.iter().filter_map(|data| self.record(question.name().clone(), data)));
-        let additional = |(name, data): &(String, Data)| self.record(absolute(name)?, data);
-        reply.additionals.extend(answer.additional.iter().filter_map(additional));
-        if reply.answers.is_empty() {
-            let zone = self.zone.containing(&normalize(question.name())).is_some().then_some(zone);
-            reply.authorities.extend(zone.and_then(absolute).and_then(|zone| self.record(zone, &Data::Soa)));
-        }
-        if let Some(alias) = alias.filter(|_| question.query_type() != RecordType::CNAME) {
-            self.follow_cname(reply, &alias, question.query_type(), over_tcp).await;
-        }
-        if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain }
-    }
-
-    /// Asks the client's servers, or else the node's.
-    async fn forward(&self, client: Option<Client>, query: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
-        let Some(client) = client else { return self.forwarder.forward(query, over_tcp).await };
-        let is_other = |server: &&IpAddr| ![EMBEDDED_DNS, self.zone.dns_address].map(IpAddr::V4).contains(server);
-        let servers: Vec<SocketAddr> = client.servers.iter().filter(is_other).map(|it| (*it, PORT).into()).collect();
-        match servers[..] {
-            [] if client.is_internal => None,
-            [] => self.forwarder.forward(query, over_tcp).await,
-            // From the pod, so that its policies and the addresses of its networks apply.
-            _ => {
-                let netns = Some(Arc::new(client.open_netns()?));
-                let upstreams = Upstreams { servers, tcp_only: false, netns, all_in_netns: true };
-                self.forwarder.forward_to(upstreams, query, over_tcp).await
+        let (mut owner, kind) = (question.name().clone(), question.query_type());
+        for _ in 0..=MAX_ALIASES {
+            reply.answers.extend(answer.records.iter().filter_map(|data| self.record(owner.clone(), data)));
+            let additional = |(name, data): &(String, Data)| self.record(absolute(name)?, data);
+            reply.additionals.extend(answer.additional.iter().filter_map(additional));
+            let alias = match &answer.records[..] {
+                [Data::Cname(alias)] if kind != RecordType::CNAME => alias.clone(),
+                records => {
+                    let zone = self.zone.containing(&normalize(&owner)).filter(|_| records.is_empty());
+                    reply.authorities.extend(zone.and_then(absolute).and_then(|zone| self.record(zone, &Data::Soa)));
+                    return if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
+                }
+            };
+            let Some(target) = absolute(&alias) else { break };
+            match self.source(&normalize(&target), type_of(kind)) {
+                Source::Local(next) => (owner, answer) = (target, next),
+                Source::Servers(servers) => {
+                    // Without a response, the alias alone is still a valid answer.
+                    self.add_forwarded(reply, Query::query(target, kind), servers, route).await;
+                    return ResponseCode::NoError;
+                }
             }
         }
+        reply.answers.clear();
+        ResponseCode::ServFail
     }
 
-    fn look_up(&self, name: &str, kind: Type) -> Answer {
-        self.zone.answer(&self.cache.lock(), name, kind)
-    }
-
-    /// Adds the records of a CNAME's target, since stub resolvers do not follow CNAMEs themselves.
-    async fn follow_cname(&self, reply: &mut Message, alias: &str, kind: RecordType, over_tcp: bool) -> Option<()> {
-        let name = absolute(alias)?;
-        if self.zone.containing(alias).is_some() {
-            let answer = self.look_up(alias, type_of(kind));
-            reply.answers.extend(answer.records.iter().filter_map(|data| self.record(name.clone(), data)));
-            return Some(());
-        }
+    async fn add_forwarded(
+        &self,
+        reply: &mut Message,
+        question: Query,
+        servers: Vec<SocketAddr>,
+        route: Route<'_>,
+    ) -> Option<()> {
         let mut query = Message::query();
         query.metadata.recursion_desired = true;
-        query.add_query(Query::query(name, kind));
-        let response = Message::from_vec(&self.forwarder.forward(&query.to_vec().ok()?, over_tcp).await?).ok()?;
+        query.add_query(question);
+        let response = Message::from_vec(&self.forward(route, servers, &query.to_vec().ok()?).await?).ok()?;
         reply.metadata.truncation = response.metadata.truncation;
         reply.answers.extend(response.answers);
         Some(())
+    }
+
+    /// Asks the client's own servers, or else those of a rule, or else the node's.
+    async fn forward(&self, route: Route<'_>, servers: Vec<SocketAddr>, query: &[u8]) -> Option<Vec<u8>> {
+        let is_other = |server: &&IpAddr| ![EMBEDDED_DNS, self.zone.dns_address].map(IpAddr::V4).contains(server);
+        let own = route.client.iter().flat_map(|client| &client.servers).filter(is_other);
+        let own: Vec<SocketAddr> = own.map(|server| (*server, PORT).into()).collect();
+        let upstreams = match route.client {
+            // From the pod, so that its policies and the addresses of its networks apply.
+            Some(client) if !own.is_empty() => {
+                let netns = Some(Arc::new(client.open_netns()?));
+                Upstreams { servers: own, tcp_only: false, netns, all_in_netns: true }
+            }
+            Some(client) if client.is_internal => return None,
+            _ if servers.is_empty() => return self.forwarder.forward(query, route.over_tcp).await,
+            _ => Upstreams { servers, ..Upstreams::default() },
+        };
+        self.forwarder.forward_to(upstreams, query, route.over_tcp).await
     }
 
     fn record(&self, name: Name, data: &Data) -> Option<Record> {

@@ -3,6 +3,7 @@
 //! The server is a separate process, so that lookups continue while the daemon is down. `supervisor` is the daemon's
 //! side, `process` the server's, and `protocol` connects them.
 //!
+//! `rules` has the stub domains, host entries and rewrites of the options.
 //! `members` has the names that only some pods find, and `clients` says which.
 //! `embedded` serves the names of Docker containers, in the daemon.
 //!
@@ -17,6 +18,7 @@ mod members;
 mod process;
 mod protocol;
 mod records;
+mod rules;
 mod server;
 mod supervisor;
 

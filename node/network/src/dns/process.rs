@@ -77,10 +77,13 @@ async fn take_over(path: &std::path::Path) -> io::Result<UnixListener> {
 }
 
 async fn apply_updates(feed: &mut Feed, handler: &Handler) -> io::Result<()> {
-    while let Some(entry) = read::<Update>(feed).await? {
-        handler.update(entry);
+    loop {
+        match read(feed).await? {
+            Update::Service(entry) => handler.update(*entry),
+            Update::Rules(rules) => handler.set_rules(rules),
+            Update::Synced => return Ok(()),
+        }
     }
-    Ok(())
 }
 
 async fn read<T: DeserializeOwned>(feed: &mut Feed) -> io::Result<T> {

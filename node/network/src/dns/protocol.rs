@@ -14,6 +14,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use corten_api::dns_rule::DnsRule;
 use corten_supervisor::{Process, descriptors};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -36,8 +37,15 @@ pub(super) struct Setup {
     pub(super) control_socket: PathBuf,
 }
 
-/// The new state of a service; `None` ends the initial list.
-pub(super) type Update = Option<Entry>;
+#[derive(Serialize, Deserialize)]
+pub(super) enum Update {
+    /// The new state of a service.
+    Service(Box<Entry>),
+    /// All rules of the options.
+    Rules(Vec<DnsRule>),
+    /// The end of the initial state.
+    Synced,
+}
 
 /// The listening sockets. They pass from server to server, and queries queue in them in between.
 pub(super) struct Sockets {

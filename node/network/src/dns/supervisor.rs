@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use corten_api::dns_rule::DnsRule;
 use corten_base::if_found;
 use corten_client::Key;
 use corten_supervisor::{Launch, Process};
@@ -36,6 +37,8 @@ pub(crate) struct Signals {
     pub(crate) names_changed: Notify,
     /// The port on which the server listens; 0 until it is bound.
     pub(crate) port: AtomicU16,
+    /// The rules of the options. A change is announced through `names_changed`.
+    pub(crate) rules: Mutex<Vec<DnsRule>>,
     /// A pending request, announced through `names_changed`.
     pub(crate) replacement: Mutex<Option<Replacement>>,
 }
@@ -144,7 +147,9 @@ impl<'a> Supervisor<'a> {
         write(server, &setup).await?;
         let all = cache().take_changed();
         self.send(server, all).await?;
-        write(server, &Update::None).await?;
+        let rules = self.signals.rules.lock().clone();
+        write(server, &Update::Rules(rules)).await?;
+        write(server, &Update::Synced).await?;
         server.exchange(TIMEOUT, read_status).await?;
         self.problems.report(Source::Dns, None);
         Ok(())
@@ -152,7 +157,12 @@ impl<'a> Supervisor<'a> {
 
     /// Sends updates until the server fails or is to be replaced.
     async fn send_updates(&self, server: &mut Process) -> io::Result<Replacement> {
+        let mut sent = None;
         loop {
+            let rules = self.signals.rules.lock().clone();
+            if sent.as_ref() != Some(&rules) {
+                write(server, &Update::Rules(sent.insert(rules).clone())).await?;
+            }
             if let Some(replacement) = self.signals.replacement.lock().take() {
                 return Ok(replacement);
             }
@@ -171,7 +181,7 @@ impl<'a> Supervisor<'a> {
     async fn send(&self, server: &mut Process, services: impl IntoIterator<Item = Key>) -> io::Result<()> {
         for key in services {
             let entry = self.cache.read().entry(key);
-            write(server, &Update::Some(entry)).await?;
+            write(server, &Update::Service(Box::new(entry))).await?;
         }
         Ok(())
     }

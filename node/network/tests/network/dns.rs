@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::dns_rule::DnsRule;
 use corten_client::Informers;
 use corten_network::{Config, Network, stop_processes};
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
@@ -344,5 +345,44 @@ fn pods_and_the_node_resolve_names() {
         let start = Instant::now();
         (0..500).for_each(|_| drop(lookup(WEB, RecordType::A)));
         println!("500 sequential queries: {:?}", start.elapsed());
+    });
+}
+
+#[test]
+fn rules_apply_at_once_and_outlive_the_server() {
+    let Some(machine) = Machine::new() else { return };
+    machine.run(move || async move {
+        serve_upstream("127.0.0.1", &[7]);
+        serve_upstream("127.0.0.2", &[8]);
+        let cluster = start(config()).await;
+        let hosts =
+            |name: &str| Vec::from_iter(addresses(&lookup(name, RecordType::A)).iter().map(|it| it.octets()[3]));
+        assert_eq!(hosts("db.corp.test."), [7]);
+        let rules = [
+            DnsRule::forward("corp.test=127.0.0.2"),
+            DnsRule::host("nas.corp.test=192.0.2.9"),
+            DnsRule::rewrite("*.svc.old.test=*.svc.cluster.local"),
+            DnsRule::rewrite("a.test=b.test"),
+            DnsRule::rewrite("b.test=db.corp.test"),
+            DnsRule::rewrite("ping.test=pong.test"),
+            DnsRule::rewrite("pong.test=ping.test"),
+        ];
+        cluster.network.set_dns_rules(rules.map(Result::unwrap).into());
+        until("the rules apply", || hosts("db.corp.test.") == [8]).await;
+        let pid = server_pid();
+        kill_process(pid, Signal::KILL).expect("kill");
+        exit_of(pid).await;
+        cluster.pods[0].namespace.run(move || {
+            for (name, host) in
+                [("example.com.", 7), ("NAS.corp.test.", 9), ("web.demo.svc.old.test.", 20), ("a.test.", 8)]
+            {
+                assert_eq!(hosts(name), [host], "{name}");
+            }
+            let code = |name| lookup(name, RecordType::A).metadata.response_code;
+            assert_eq!(code("missing.demo.svc.old.test."), ResponseCode::NXDomain);
+            assert_eq!(code("ping.test."), ResponseCode::ServFail);
+        });
+        cluster.network.set_dns_rules(Vec::new());
+        until("the rules are gone", || hosts("nas.corp.test.") == [7]).await;
     });
 }

@@ -4,27 +4,12 @@ use std::collections::BTreeSet;
 
 use corten_api::json::items;
 use corten_api::node_network::SITE_LABEL;
+use corten_api::node_registration::is_kubelet_label;
 use corten_api::status::Status;
 use serde_json::Value;
 
 use super::NodeRequest;
 use crate::admission::AdmissionOperation;
-
-/// Reserved Kubernetes labels that a kubelet may set.
-const KUBELET_LABELS: [&str; 12] = [
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "kubernetes.io/arch",
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/region",
-    "node.kubernetes.io/instance-type",
-    "beta.kubernetes.io/instance-type",
-    "beta.kubernetes.io/os",
-    "beta.kubernetes.io/arch",
-    "node.kubernetes.io/windows-build",
-];
 
 pub(super) fn check(request: &NodeRequest<'_>) -> Result<(), Status> {
     let (node, name) = (request.node, request.write.name);
@@ -59,7 +44,7 @@ pub(super) fn check(request: &NodeRequest<'_>) -> Result<(), Status> {
 
 impl NodeRequest<'_> {
     fn require_allowed_labels(&self, changed: &BTreeSet<&str>, what: &str) -> Result<(), Status> {
-        let forbidden: Vec<&str> = changed.iter().copied().filter(|label| !is_allowed_label(label)).collect();
+        let forbidden: Vec<&str> = changed.iter().copied().filter(|label| !is_kubelet_label(label)).collect();
         self.require(forbidden.is_empty(), format!("{what}: {}", forbidden.join(", ")))
     }
 }
@@ -70,48 +55,4 @@ fn changed_labels<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
     let keys = [old, new].into_iter().filter_map(labels).flat_map(|labels| labels.keys());
     let value = |node: &'a Value, key: &str| labels(node).and_then(|labels| labels.get(key));
     keys.map(String::as_str).filter(|key| value(old, key) != value(new, key)).collect()
-}
-
-/// Returns whether a node may set this label on itself: any label outside the Kubernetes domains, and those that
-/// kubelets set. Workloads that need isolation select on `node-restriction.kubernetes.io` labels, which nodes cannot
-/// set.
-fn is_allowed_label(label: &str) -> bool {
-    let Some((namespace, _)) = label.split_once('/') else { return true };
-    let below =
-        |domain: &str| namespace.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-    if below("node-restriction.kubernetes.io") {
-        return false;
-    }
-    let reserved = below("kubernetes.io") || below("k8s.io");
-    !reserved || KUBELET_LABELS.contains(&label) || below("kubelet.kubernetes.io") || below("node.kubernetes.io")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nodes_cannot_set_reserved_labels() {
-        for label in [
-            "plain",
-            "example.com/anything",
-            "notkubernetes.io/x",
-            "kubernetes.io/hostname",
-            "topology.kubernetes.io/zone",
-            "node.kubernetes.io/anything",
-            "a.kubelet.kubernetes.io/x",
-        ] {
-            assert!(is_allowed_label(label), "{label}");
-        }
-        for label in [
-            "node-restriction.kubernetes.io/x",
-            "a.node-restriction.kubernetes.io/x",
-            "node-role.kubernetes.io/control-plane",
-            "kubernetes.io/anything",
-            "a.k8s.io/x",
-            "k8s.io/x",
-        ] {
-            assert!(!is_allowed_label(label), "{label}");
-        }
-    }
 }

@@ -112,10 +112,8 @@ fn node(storage: &Storage, target: &Target, reference: &Reference<'_>) -> Result
     if reference.port.is_empty() || reference.port == kubelet.to_string() {
         return Ok(Backend::Kubelet(Box::new(node)));
     }
-    let addresses = status.and_then(|status| status.addresses.as_deref()).unwrap_or_default();
-    let internal = addresses.iter().find(|address| address.type_ == "InternalIP");
-    let address = internal.and_then(|address| address.address.parse().ok());
-    let address: IpAddr = address.ok_or_else(|| Status::bad_request("address not allowed"))?;
+    let address =
+        corten_api::node_network::internal_ip(&node).ok_or_else(|| Status::bad_request("address not allowed"))?;
     reference.backend(address, reference.port_number()?)
 }
 

@@ -3,6 +3,7 @@
 mod access;
 mod config;
 mod data;
+pub(super) mod dns;
 mod routes;
 mod servers;
 mod workloads;
@@ -49,6 +50,7 @@ pub(super) fn add<'a>(cx: &Context<'a>, object: &'a Object, diagnosis: &mut Diag
         (super::permissions::RBAC, "RoleBinding" | "ClusterRoleBinding") => Vec::from_iter(access::binding(cx, object)),
         _ => Vec::new(),
     });
+    let mistakes = mistakes.into_iter().chain(dns::ignored(object).map(Mistake::Likely));
     cx.optionally(|| diagnosis.findings.iter_mut().for_each(|finding| references::add_lookalikes(cx, finding)));
     for mistake in mistakes {
         match mistake {

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod dual_stack;
+mod extending;
 mod join;
 mod join_errors;
 mod overlay;
