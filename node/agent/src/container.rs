@@ -147,6 +147,9 @@ pub(crate) async fn container_spec(start: StartParams<'_>) -> Result<ContainerSp
     if container_named(pod, &container.name).is_some_and(|(kind, _)| kind != ContainerKind::Ephemeral) {
         pod_options::apply_to_container(&options, &mut spec);
     }
+    if security::joins_node_cgroup_namespace(pod, container) {
+        spec.extensions.get_or_insert_default().host_cgroup_namespace = true;
+    }
     Ok(spec)
 }
 

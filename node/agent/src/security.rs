@@ -1,6 +1,7 @@
 //! Resolves a container's effective security settings from the pod and container security contexts. Pure.
 
 use corten_api::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityContext, SecurityContext};
+use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 
 use crate::env::config_error;
 use crate::node_info::NodeInfo;
@@ -9,6 +10,13 @@ use crate::ports::{AppArmor, ContainerSpec, Image, PortError, Seccomp, User};
 /// Whether a container is privileged.
 pub(crate) fn is_privileged(container: &Container) -> bool {
     container.security_context.as_ref().is_some_and(|context| context.privileged == Some(true))
+}
+
+/// Whether a container is in the node's cgroup namespace, as a privileged one is with containerd. A Compose service
+/// follows Docker, where it is not: Docker in Docker would rearrange the node's cgroups.
+pub(crate) fn joins_node_cgroup_namespace(pod: &Pod, container: &Container) -> bool {
+    let is_compose = pod.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(COMPOSE_PROJECT_LABEL));
+    is_privileged(container) && !is_compose
 }
 
 /// Merges the settings of pod, container and image.
@@ -267,5 +275,17 @@ mod tests {
             add=[] drop=[] privileged=false read_only=false no_new=false seccomp=Default unmasked=false
         "#]],
         );
+    }
+
+    #[test]
+    fn privileged_containers_join_the_node_cgroup_namespace_except_in_compose_services() {
+        for (label, privileged, expected) in
+            [("app", true, true), ("app", false, false), (COMPOSE_PROJECT_LABEL, true, false)]
+        {
+            let pod = crate::testing::pod(json!({"metadata": {"name": "web", "labels": {label: "web"}}}));
+            let container = json!({"name": "c", "securityContext": {"privileged": privileged}});
+            let container = serde_json::from_value(container).expect("a container");
+            assert_eq!(joins_node_cgroup_namespace(&pod, &container), expected, "{label} {privileged}");
+        }
     }
 }

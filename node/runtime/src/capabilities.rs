@@ -72,11 +72,9 @@ const DEFAULT: [&str; 14] = [
 
 /// Returns the container's capabilities by number. Those that this process lacks cannot be granted and are omitted.
 pub fn for_container(spec: &ContainerSpec) -> Result<Vec<u32>> {
-    let all = |list: &[String]| list.iter().any(|name| name.eq_ignore_ascii_case("ALL"));
-    let normalize = |name: &str| name.to_uppercase().trim_start_matches("CAP_").to_owned();
-    let mut granted: Vec<&str> = if spec.privileged || all(&spec.cap_add) {
+    let mut granted: Vec<&str> = if spec.privileged || has_all(&spec.cap_add) {
         CAPABILITIES.to_vec()
-    } else if all(&spec.cap_drop) {
+    } else if has_all(&spec.cap_drop) {
         Vec::new()
     } else {
         DEFAULT.to_vec()
@@ -97,6 +95,32 @@ pub fn for_container(spec: &ContainerSpec) -> Result<Vec<u32>> {
         .zip(0_u32..)
         .filter(|(name, number)| granted.contains(name) && permitted & (1 << number) != 0);
     Ok(numbers.map(|(_, number)| number).collect())
+}
+
+/// Removes the additions that containerd ignores and Docker does not: unknown names, and `ALL` if it is also dropped.
+pub(crate) fn apply_cri_rules(spec: &mut ContainerSpec) {
+    let drops_all = has_all(&spec.cap_drop);
+    spec.cap_add.retain(|name| match normalize(name).as_str() {
+        "ALL" => !drops_all,
+        known if CAPABILITIES.contains(&known) => true,
+        _ => {
+            tracing::warn!(
+                pod = spec.pod_uid,
+                container = spec.name,
+                capability = name,
+                "ignoring an unknown capability"
+            );
+            false
+        }
+    });
+}
+
+fn has_all(names: &[String]) -> bool {
+    names.iter().any(|name| name.eq_ignore_ascii_case("ALL"))
+}
+
+fn normalize(name: &str) -> String {
+    name.to_uppercase().trim_start_matches("CAP_").to_owned()
 }
 
 /// Returns the number of a capability given its full name, such as `CAP_KILL`.
@@ -120,5 +144,16 @@ mod tests {
         assert_eq!(at("MKNOD"), Some(MKNOD as usize));
         assert_eq!([number("CAP_MKNOD"), number("MKNOD"), number("CAP_NONE")], [Some(MKNOD), None, None]);
         assert_eq!((at("SYS_ADMIN"), at("SYSLOG"), at("CHECKPOINT_RESTORE")), (Some(21), Some(34), Some(40)));
+    }
+
+    #[test]
+    fn pods_ignore_unknown_capabilities_and_drop_all_before_adding() {
+        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        for (drop, expected) in [(&["ALL"][..], &["CAP_KILL"][..]), (&[], &["all", "CAP_KILL"])] {
+            let cap_add = names(&["all", "FLY", "CAP_KILL"]);
+            let mut spec = ContainerSpec { cap_add, cap_drop: names(drop), ..ContainerSpec::default() };
+            apply_cri_rules(&mut spec);
+            assert_eq!(spec.cap_add, expected);
+        }
     }
 }

@@ -25,7 +25,7 @@ use corten_spec::Resources;
 use parking_lot::Mutex;
 
 use crate::devices::{self, AllowedDevice};
-use directories::{create_cgroup_dirs, enable_controllers, inherit_cpuset, subtree};
+use directories::{clear_unused_quotas, create_cgroup_dirs, enable_controllers, inherit_cpuset, subtree};
 use qos::RequestsByClass;
 use settings::{Settings, set, settings_v1, settings_v2};
 use unit::Unit;
@@ -194,6 +194,9 @@ impl Cgroups {
         }
         for hierarchy in &self.hierarchies {
             let dir = hierarchy.mount_point().join(path);
+            if hierarchy.has_v1("cpu") && resources.cpu_quota.is_some() {
+                clear_unused_quotas(&dir);
+            }
             for (file, value) in hierarchy.settings(&dir, resources) {
                 let failed = |error| io::Error::other(format!("cannot write {value} to {file}: {error}"));
                 fs::write(dir.join(file), &value).map_err(failed)?;

@@ -247,7 +247,8 @@ impl Engine {
     }
 
     /// Creates and starts a container. `images` must contain its image and those of its image volumes.
-    pub async fn start_container(&self, spec: ContainerSpec, images: &ImageLayers) -> Result<ContainerState> {
+    pub async fn start_container(&self, mut spec: ContainerSpec, images: &ImageLayers) -> Result<ContainerState> {
+        capabilities::apply_cri_rules(&mut spec);
         Ok(self.start_with(spec, images, ContainerOptions::default()).await?.0)
     }
 

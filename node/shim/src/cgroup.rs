@@ -36,6 +36,11 @@ impl Cgroups {
         cgroups
     }
 
+    /// Whether any of them is a v1 cgroup.
+    pub(crate) fn has_v1(&self) -> bool {
+        !self.threads.is_empty()
+    }
+
     /// Forks with new namespaces. The child must call `enter` next.
     pub(crate) fn fork(&mut self, namespaces: libc::c_int) -> io::Result<Option<i32>> {
         if let Some(dir) = self.unified.as_ref().and_then(|dir| File::open(dir).ok()) {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
 use corten_shim::{CapabilitySets, Container, Identity};
@@ -112,13 +112,21 @@ fn child(
         // Join the cgroups first, so that all later resource use is accounted and limited.
         groups.enter()?;
         rustix::process::setsid().map_err(|error| context("cannot start a session")(error.into()))?;
-        if !container.options.host_cgroup_namespace {
+        let node_namespace = container.options.host_cgroup_namespace.then(|| File::open("/proc/self/ns/cgroup"));
+        let node_namespace = node_namespace.transpose().map_err(context("cannot open the node's cgroup namespace"))?;
+        // As with runc, the v1 mounts show the container's own cgroups even in the node's namespace. A mount gets its
+        // root from the namespace in which it is made, so the container returns to the node's namespace afterwards.
+        if node_namespace.is_none() || groups.has_v1() {
             sys::unshare(libc::CLONE_NEWCGROUP).map_err(context("cannot create a cgroup namespace"))?;
         }
         let _ = std::fs::write("/proc/self/oom_score_adj", container.oom_score_adj.to_string());
         let filter = Filter::for_container(container)?;
         app_armor::apply_on_exec(container.app_armor.as_deref())?;
         root::enter(container, users)?;
+        if let Some(namespace) = node_namespace {
+            let joined = sys::setns(namespace.as_fd(), libc::CLONE_NEWCGROUP);
+            joined.map_err(context("cannot join the node's cgroup namespace"))?;
+        }
         // A console that a volume provides is the host's, and a mount on it could propagate there.
         let is_console = !container.mounts.iter().any(|mount| Path::new("/dev/console").starts_with(&mount.target));
         ends.install(is_console, container.options.window).map_err(context("cannot set up stdio"))?;
@@ -212,9 +220,12 @@ impl Program<'_> {
         }
         sys::close_on_exec(container.descriptors).map_err(context("cannot close descriptors"))?;
         security::set_bounding_set(&container.capabilities).map_err(context("cannot drop capabilities"))?;
-        let mut sets = container.capability_sets.clone().unwrap_or_else(|| {
-            let retained = if ids.uid == 0 { container.capabilities.clone() } else { Vec::new() };
-            CapabilitySets { effective: retained.clone(), permitted: retained, ..CapabilitySets::default() }
+        // A user other than root loses these at exec, except those that the program has as file capabilities. With
+        // no_new_privs, the kernel grants file capabilities only if the process already has them.
+        let mut sets = container.capability_sets.clone().unwrap_or_else(|| CapabilitySets {
+            effective: container.capabilities.clone(),
+            permitted: container.capabilities.clone(),
+            ..CapabilitySets::default()
         });
         if self.filter.is_some() && !container.no_new_privileges && !sets.effective.contains(&security::SYS_ADMIN) {
             // Installing a filter without no_new_privs needs this capability. It is not in the bounding set, so exec

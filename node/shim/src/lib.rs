@@ -161,7 +161,8 @@ pub struct Container {
     /// No device cgroup restricts the container, so its root file system must not provide device nodes.
     #[serde(default)]
     pub no_devices: bool,
-    /// Explicit capability sets. By default root gets `capabilities` and other users get none.
+    /// Explicit capability sets. By default root gets `capabilities`, and other users only the program's file
+    /// capabilities among them.
     #[serde(default)]
     pub capability_sets: Option<CapabilitySets>,
     /// Resource limits (rlimits).

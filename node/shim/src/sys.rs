@@ -285,10 +285,9 @@ pub(crate) fn read_only(mount: BorrowedFd<'_>, recursive: bool) -> io::Result<()
     mount_setattr(mount, libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, ..UNCHANGED }, recursive)
 }
 
-/// Makes a mount read-only, `noexec`, `nosuid` and `nodev`.
+/// Makes a mount read-only, `nosuid` and `nodev`.
 pub(crate) fn restrict_mount(mount: BorrowedFd<'_>) -> io::Result<()> {
-    let no_programs = libc::MOUNT_ATTR_NOEXEC | libc::MOUNT_ATTR_NOSUID;
-    let attr_set = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NODEV | no_programs;
+    let attr_set = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOSUID;
     mount_setattr(mount, libc::mount_attr { attr_set, ..UNCHANGED }, false)
 }
 

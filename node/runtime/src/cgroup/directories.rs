@@ -37,6 +37,16 @@ pub(super) fn inherit_cpuset(parent: &Path, dir: &Path, controllers: &[String]) 
     }
 }
 
+/// Removes the CPU quotas of the empty cgroups below `parent`, such as those of exited containers. Cgroup v1 refuses a
+/// quota that is lower than a descendant's.
+pub(super) fn clear_unused_quotas(parent: &Path) {
+    let is_empty = |dir: &Path| subtree(dir).iter().all(|dir| processes_in(dir).is_empty());
+    for dir in subtree(parent).into_iter().filter(|dir| dir != parent && is_empty(dir)) {
+        // If this fails, so does the update of the parent, which reports it.
+        let _ = fs::write(dir.join("cpu.cfs_quota_us"), "-1");
+    }
+}
+
 /// Enables controllers for the children of a v2 cgroup. Moves its processes out of the way only if `is_owned`.
 pub(super) fn enable_controllers(parent: &Path, is_owned: bool) {
     let words = |file: &str| fs::read_to_string(parent.join(file)).unwrap_or_default();

@@ -204,3 +204,22 @@ async fn an_image_of_many_layers_mounts() {
     }
     assert_eq!(run(&fixture, &engine, &mut events, spec).await.0, 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_gets_the_file_capabilities_of_its_program_without_privilege_escalation() {
+    let Some(fixture) = Fixture::new() else { return };
+    let program = fixture.layer.join("ping");
+    std::fs::copy(fixture.layer.join("testbox"), &program).expect("copied");
+    // The attribute that `setcap cap_net_raw+ep` writes.
+    let attribute = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes).concat();
+    rustix::fs::setxattr(&program, "security.capability", &attribute, rustix::fs::XattrFlags::empty()).expect("set");
+    let engine = fixture.engine().await;
+    let mut events = engine.events();
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    for (name, expected) in [("ping", "CapEff:\t0000000000002000"), ("testbox", "CapEff:\t0000000000000000")] {
+        let mut spec = fixture.container(name, &[name, "id"]);
+        spec.user.name = "app".to_owned();
+        let (_, output) = run(&fixture, &engine, &mut events, spec).await;
+        assert!(output.contains(expected) && output.contains("NoNewPrivs:\t1"), "{name}: {output}");
+    }
+}

@@ -108,7 +108,7 @@ async fn propagation_from_a_private_mount_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn image_volumes_are_read_only_and_noexec() {
+async fn image_volumes_are_read_only_and_executable() {
     let Some(mut fixture) = Fixture::new() else { return };
     let layers = ["top", "bottom"].map(|name| fixture.dir.path().join(name));
     for layer in &layers {
@@ -148,8 +148,7 @@ async fn image_volumes_are_read_only_and_noexec() {
     let mut spec = fixture.container("run", &["/v/testbox", "id"]);
     let programs = [fixture.layer.clone()];
     spec.mounts = mount_image(&mut fixture, &programs, "");
-    let error = engine.start_container(spec, &fixture.images).await.expect_err("no programs");
-    assert!(error.message.contains("permission denied"), "{error}");
+    assert_eq!(run(&fixture, &engine, &mut events, spec).await.0, 0, "its programs run");
     // A subpath never resolves on the host, even for an image without layers.
     for (layers, part) in [(&layers[..], "none"), (&layers[..1], "etc"), (&[], "etc"), (&[], "proc/self/root")] {
         let mut spec = fixture.container("missing", &["testbox", "id"]);
@@ -158,4 +157,18 @@ async fn image_volumes_are_read_only_and_noexec() {
         let expected = format!("ImageVolumeMountFailed: cannot find {part} in the image: ");
         assert!(error.reason == "CreateContainerError" && error.message.starts_with(&expected), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_missing_working_directory_is_created_in_a_read_only_root() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let mut spec = fixture.container("c", &["testbox", "sleep"]);
+    (spec.cwd, spec.read_only_root) = ("/new/work".into(), true);
+    let pid = engine.start_container(spec, &fixture.images).await.expect("starts").pid.expect("runs");
+    let cwd = PathBuf::from(format!("/proc/{pid}/cwd"));
+    assert_eq!(std::fs::read_link(&cwd).expect("a directory"), Path::new("/new/work"));
+    let error = std::fs::write(cwd.join("file"), "").expect_err("the root is read-only");
+    assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
 }

@@ -88,7 +88,12 @@ pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Res
     for (source, target) in &mounts {
         attach(source, Path::new("/"), target, owner)?;
     }
-    if container.read_only_root { make_root_read_only() } else { Ok(()) }
+    if !container.read_only_root {
+        return Ok(());
+    }
+    // A missing working directory cannot be created later. A failure is reported when the process enters it.
+    let _ = mount_point::in_container(&container.cwd, true, owner);
+    make_root_read_only()
 }
 
 /// Pivots to the mount at `root` and detaches the old root.

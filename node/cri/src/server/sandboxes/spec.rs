@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use corten_agent::ports::{
-    self, AppArmor, ContainerSpec, HostPort, Image, ImageFiles, PodSpec, Propagation, Resources, Seccomp, User,
+    self, AppArmor, ContainerExtensions, ContainerSpec, HostPort, Image, ImageFiles, PodSpec, Propagation, Resources,
+    Seccomp, User,
 };
 use corten_grpc::cri::security_profile::ProfileType;
 use corten_grpc::cri::{
@@ -200,7 +201,6 @@ pub(super) fn container(
     let capabilities = security.capabilities.clone().unwrap_or_default();
     let namespaces = security.namespace_options.clone().unwrap_or_default();
     Ok(ContainerSpec {
-        extensions: None,
         id: record.id.clone(),
         pod_uid: pod.id.clone(),
         name: metadata.name,
@@ -216,6 +216,9 @@ pub(super) fn container(
         cap_add: capabilities.add_capabilities,
         cap_drop: capabilities.drop_capabilities,
         privileged: security.privileged,
+        extensions: security
+            .privileged
+            .then(|| Box::new(ContainerExtensions { host_cgroup_namespace: true, ..ContainerExtensions::default() })),
         read_only_root: security.readonly_rootfs,
         no_new_privileges: security.no_new_privs,
         seccomp: if security.privileged { Seccomp::Unconfined } else { seccomp(security.seccomp.as_ref()) },
