@@ -41,10 +41,9 @@ impl Prober {
         let mut thresholds = Thresholds::new(&self.probe);
         let jitter = u32::try_from(self.context.random.below(JITTER_STEPS as usize)).unwrap_or(0);
         let waited_for_start = self.spec.startup_probe.is_some() && !self.running.started;
-        let first = thresholds.first_delay(self.age(), jitter, JITTER_STEPS);
         // No jitter after a startup probe: such containers do not all start probing at once.
-        tokio::time::sleep(if waited_for_start && self.kind != ProbeKind::Startup { Duration::ZERO } else { first })
-            .await;
+        let jitter = if waited_for_start && self.kind != ProbeKind::Startup { 0 } else { jitter };
+        tokio::time::sleep(thresholds.first_delay(self.age(), jitter, JITTER_STEPS)).await;
         loop {
             // Take the age before probing, because a probe that times out adds to it.
             let age = self.age();
@@ -175,8 +174,8 @@ impl Prober {
 
 /// Builds the request target of an `httpGet` action for `host`.
 pub(super) fn target(action: &HTTPGetAction, container: &Container, host: String) -> Result<http::Target, String> {
-    let path = action.path.as_deref().unwrap_or_default();
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+    let path = escape_path(action.path.as_deref().unwrap_or_default());
+    let path = if path.starts_with('/') { path } else { format!("/{path}") };
     let headers = action.http_headers.iter().flatten().map(|header| (header.name.clone(), header.value.clone()));
     Ok(http::Target {
         https: action.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")),
@@ -185,6 +184,14 @@ pub(super) fn target(action: &HTTPGetAction, container: &Container, host: String
         path,
         headers: headers.collect(),
     })
+}
+
+/// Percent-encodes the bytes that a request target cannot contain. Existing escapes are kept.
+fn escape_path(path: &str) -> String {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"\"<>`".contains(&byte);
+    path.bytes()
+        .map(|byte| if is_allowed(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }
 
 /// Resolves a port number or a named container port.

@@ -84,6 +84,16 @@ async fn http_requests_look_like_the_kubelets() {
 }
 
 #[tokio::test]
+async fn http_paths_are_escaped_once() {
+    let (port, mut requests) = server(response("200 OK", "")).await;
+    let action = serde_json::from_value(json!({"path": "my app/é%2F?q=1", "port": port})).expect("an action");
+    let target = prober::target(&action, &Default::default(), "127.0.0.1".to_owned()).expect("a target");
+    assert_eq!(http::run(&target, SECOND).await, ProbeResult::Healthy);
+    let request = requests.recv().await.expect("a request");
+    assert!(request.starts_with("GET /my%20app/%C3%A9%2F?q=1 "), "{request}");
+}
+
+#[tokio::test]
 async fn http_redirects() {
     let (backend_port, _requests) = server(response("200 OK", "")).await;
     let (port, _redirect_requests) =
@@ -421,6 +431,19 @@ async fn liveness_and_readiness_wait_for_the_startup_probe() {
     assert_eq!(bench.next().await, (ProbeKind::Readiness, true));
     tokio::time::sleep(Duration::from_secs(100)).await;
     assert!(bench.updates.try_recv().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn initial_delay_also_applies_after_a_startup_probe() {
+    let mut bench = fixture();
+    let mut liveness = checks();
+    liveness["initialDelaySeconds"] = 120.into();
+    let pod = pod(json!({"name": "main", "startupProbe": checks(), "livenessProbe": liveness}));
+    let container = running(&bench, "c1");
+    bench.probes.sync(&pod, std::slice::from_ref(&container));
+    assert_eq!(bench.next().await, (ProbeKind::Startup, true));
+    assert_eq!(bench.next().await, (ProbeKind::Liveness, true));
+    assert_eq!(bench.clock.since(container.started_at).as_secs(), 120);
 }
 
 #[tokio::test(start_paused = true)]
