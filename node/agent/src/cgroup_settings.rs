@@ -17,7 +17,13 @@ pub(crate) fn new_container(pod: &Pod, container: &Container, node: &NodeInfo) -
 
 /// Returns a container's cgroup limits with memory QoS applied.
 pub(crate) fn container_with_qos(pod: &Pod, container: &Container, node: &NodeInfo) -> Resources {
-    memory_qos::apply(node.memory_qos, resources::container(container), pod, container, node.allocatable.memory_bytes)
+    memory_qos::apply(
+        node.memory_qos,
+        resources::container(pod, container),
+        pod,
+        container,
+        node.allocatable.memory_bytes,
+    )
 }
 
 /// Returns the cgroup settings of a new pod, including the immutable ones.

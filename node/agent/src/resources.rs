@@ -63,13 +63,15 @@ pub(crate) fn qos(pod: &Pod) -> &'static str {
 }
 
 /// Limits of a container's cgroup.
-pub(crate) fn container(container: &Container) -> Resources {
-    let (request, limit) = amounts_of(container, "cpu");
-    let weight = if request.is_zero() { limit } else { request };
+pub(crate) fn container(pod: &Pod, container: &Container) -> Resources {
+    let own = container.resources.as_ref();
+    let (request, limit) = effective_amounts(own, pod_level(pod), "cpu");
+    let has_request = own.and_then(|own| own.requests.as_ref()).is_some_and(|requests| requests.contains_key("cpu"));
+    let weight = if has_request { request } else { limit };
     Resources {
         cpu_shares: Some(shares(weight.millis())),
         cpu_quota: quota(limit.millis()),
-        memory_limit: positive(amounts_of(container, "memory").1.units()),
+        memory_limit: positive(effective_amounts(own, pod_level(pod), "memory").1.units()),
         ..Resources::default()
     }
 }
@@ -114,12 +116,24 @@ pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i
         "Guaranteed" => GUARANTEED_SCORE,
         "BestEffort" => BEST_EFFORT_SCORE,
         _ => {
-            let request = i128::from(amounts_of(container, "memory").0.units());
+            let request = i128::from(memory_for_oom_score(pod, container));
             let share = 1000 * request / i128::from(memory_capacity.max(1));
             // Stay between the scores of Guaranteed and BestEffort pods.
             i32::try_from(1000 - share).unwrap_or(0).clamp(BEST_EFFORT_SCORE + GUARANTEED_SCORE, BEST_EFFORT_SCORE - 1)
         }
     }
+}
+
+/// Returns the memory request that protects a container from the OOM killer. A sidecar is protected at least as well as
+/// the smallest main container, and all containers share the part of a pod-level request that none of them requests.
+fn memory_for_oom_score(pod: &Pod, container: &Container) -> i64 {
+    let Some(spec) = &pod.spec else { return 0 };
+    let request_of = |container: &Container| amounts_of(container, "memory").0;
+    let is_init = spec.containers.iter().all(|main| main.name != container.name);
+    let smallest_main = spec.containers.iter().map(request_of).min().filter(|_| is_init && is_sidecar(container));
+    let unassigned = amounts_in(pod_level(pod), "memory").0.units().saturating_sub(total(spec, request_of).units());
+    let count = i64::try_from(regular_containers(pod).count()).unwrap_or(i64::MAX).max(1);
+    request_of(container).max(smallest_main.unwrap_or_default()).units().saturating_add(unassigned.max(0) / count)
 }
 
 /// Returns the larger of the sum over concurrently running containers and the peak during initialization.
@@ -148,6 +162,22 @@ type Amounts = BTreeMap<String, ApiQuantity>;
 /// Returns a container's request and limit for a resource; zero if unset.
 pub(crate) fn amounts_of(container: &Container, name: &str) -> (Quantity, Quantity) {
     amounts_in(container.resources.as_ref(), name)
+}
+
+/// Returns the pod-level resources, `spec.resources`.
+pub(crate) fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
+    pod.spec.as_ref()?.resources.as_ref()
+}
+
+/// Returns the request and the limit that a container runs with. Without a limit of its own it has the pod's, so that
+/// programs which size themselves from their cgroup find it.
+pub(crate) fn effective_amounts(
+    own: Option<&ResourceRequirements>,
+    pod_level: Option<&ResourceRequirements>,
+    name: &str,
+) -> (Quantity, Quantity) {
+    let (request, limit) = amounts_in(own, name);
+    (request, if limit.is_zero() { amounts_in(pod_level, name).1 } else { limit })
 }
 
 /// The request and the limit of a resource in a container's or a pod's requirements.
@@ -192,7 +222,7 @@ mod tests {
         let mut lines = format!("{} {}\n", qos(&given), show(pod(&given)));
         for one in regular_containers(&given) {
             let score = oom_score_adj(&given, one, 1 << 30);
-            lines += &format!("{} {} oom={score}\n", one.name, show(container(one)));
+            lines += &format!("{} {} oom={score}\n", one.name, show(container(&given, one)));
         }
         expect.assert_eq(&lines);
     }
@@ -272,6 +302,35 @@ mod tests {
             &expect![[r"
             BestEffort shares=2 quota=- memory=-
             a shares=2 quota=- memory=- oom=-997
+        "]],
+        );
+    }
+
+    #[test]
+    fn containers_inherit_pod_level_limits_and_share_its_request() {
+        let own = named("own", json!({"cpu": "0", "memory": "256Mi"}), json!({"cpu": "500m", "memory": "256Mi"}));
+        let resources = json!({"requests": {"cpu": "1", "memory": "512Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}});
+        check(
+            json!({"resources": resources, "containers": [own, {"name": "plain"}]}),
+            &expect![[r"
+            Burstable shares=1024 quota=200000 memory=1073741824
+            own shares=2 quota=50000 memory=268435456 oom=625
+            plain shares=2048 quota=200000 memory=1073741824 oom=875
+        "]],
+        );
+    }
+
+    #[test]
+    fn a_sidecar_is_not_killed_before_the_main_containers() {
+        let main = named("main", json!({"memory": "512Mi"}), json!({}));
+        let init = json!([{"name": "side", "restartPolicy": "Always"}, {"name": "init"}]);
+        check(
+            json!({"initContainers": init, "containers": [main]}),
+            &expect![[r"
+            Burstable shares=2 quota=- memory=-
+            side shares=2 quota=- memory=- oom=500
+            init shares=2 quota=- memory=- oom=999
+            main shares=2 quota=- memory=- oom=500
         "]],
         );
     }

@@ -178,7 +178,7 @@ impl CpuManager {
             is_done &= update_limits(lookup, &pod.uid, None, pod_limits).await;
             for container in pod.containers.iter().filter(|container| container.exit.is_none()) {
                 let spec = container_named(&view.pod, &container.name);
-                let cpu_quota = spec.and_then(|(_, spec)| resources::container(&spec).cpu_quota);
+                let cpu_quota = spec.and_then(|(_, spec)| resources::container(&view.pod, &spec).cpu_quota);
                 let limits = Resources { cpuset: Some(all.clone()), cpu_quota, ..Resources::default() };
                 is_done &= update_limits(lookup, &pod.uid, Some(&container.id), limits).await;
             }

@@ -9,7 +9,7 @@ use corten_api::quantity::Quantity;
 use crate::allocatable::Allocatable;
 use crate::api_pod::regular_containers;
 use crate::node_info::NodeInfo;
-use crate::resources::amounts_of;
+use crate::resources::{effective_amounts, pod_level};
 
 /// Returns a pod field as text. `ips` are the pod's addresses.
 pub(crate) fn field(path: &str, pod: &Pod, ips: &[IpAddr], node: &NodeInfo) -> Result<String, String> {
@@ -82,7 +82,8 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// Returns a request or limit divided by the divisor, rounded up. An unset limit defaults to node allocatable.
+/// Returns a request or limit divided by the divisor, rounded up. An unset limit defaults to node allocatable. In the
+/// environment of `default_container`, but not in a volume, a pod-level limit takes precedence over that.
 pub(crate) fn resource(
     selector: &ResourceFieldSelector,
     pod: &Pod,
@@ -97,7 +98,8 @@ pub(crate) fn resource(
     };
     let unsupported = || format!("unsupported container resource : {}", selector.resource);
     let (side, name) = selector.resource.split_once('.').ok_or_else(unsupported)?;
-    let (request, limit) = amounts_of(container, name);
+    let inherited = pod_level(pod).filter(|_| default_container.is_some() && ["cpu", "memory"].contains(&name));
+    let (request, limit) = effective_amounts(container.resources.as_ref(), inherited, name);
     let value = match (side, name) {
         ("requests", _) => request,
         ("limits", "cpu") if limit.is_zero() => Quantity::from_millis(allocatable.cpu_millis),
@@ -169,5 +171,16 @@ mod tests {
                 "{name} {divisor}"
             );
         }
+    }
+
+    #[test]
+    fn only_variables_default_to_the_pod_level_limit() {
+        let spec = json!({"resources": {"limits": {"memory": "64Mi"}}, "containers": [{"name": "a"}]});
+        let pod = testing::pod(json!({"metadata": {"name": "web"}, "spec": spec}));
+        let selector = json!({"containerName": "a", "resource": "limits.memory", "divisor": "1Mi"});
+        let selector = serde_json::from_value(selector).expect("a selector");
+        let limit = |container| resource(&selector, &pod, container, &NodeInfo::example().allocatable);
+        assert_eq!(limit(regular_containers(&pod).next()).as_deref(), Ok("64"));
+        assert_eq!(limit(None).as_deref(), Ok("4096"));
     }
 }

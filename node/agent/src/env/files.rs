@@ -9,11 +9,12 @@ const BLANK: [char; 2] = [' ', '\t'];
 
 /// Returns the value of a key; `None` if the file does not define it.
 ///
-/// The syntax is a small subset of the shell's: `KEY='value'`, where the value is literal and may span lines; `KEY= `
-/// is empty; `#` starts a comment at the beginning of a line or, after whitespace, following a value. Every line before
-/// the key must be valid.
+/// The syntax is a small subset of the shell's: `KEY='value'`, where the value is literal and may span lines; a blank
+/// after `=` makes it empty; `#` starts a comment at the beginning of a line or after a value. Every line before the key
+/// must be valid.
 pub(super) fn value(text: &str, key: &str) -> Result<Option<String>, String> {
-    let mut rest = text;
+    let text = text.replace("\r\n", "\n");
+    let mut rest = text.as_str();
     while !rest.is_empty() {
         let number = text[..text.len() - rest.len()].matches('\n').count() + 1;
         let invalid = |what: &str| format!("invalid environment variable format at line {number}: {what}");
@@ -30,12 +31,11 @@ pub(super) fn value(text: &str, key: &str) -> Result<Option<String>, String> {
         let raw = &rest[name.len() + 1..];
         let (value, after) = match raw.strip_prefix('\'') {
             Some(quoted) => quoted.split_once('\'').ok_or_else(|| invalid("a single quote is not closed"))?,
-            None if raw.starts_with(BLANK) => ("", raw),
+            None if raw.starts_with(BLANK) => ("", &raw[line_of(raw).len()..]),
             None => return Err(invalid("the value must be in single quotes")),
         };
-        let tail = line_of(after);
-        let trailing = tail.trim_start_matches(BLANK);
-        if !trailing.is_empty() && (trailing.len() == tail.len() || !trailing.starts_with('#')) {
+        let trailing = line_of(after).trim_start_matches(BLANK);
+        if !trailing.is_empty() && !trailing.starts_with('#') {
             return Err(invalid("only a comment may follow the value"));
         }
         if name == key {
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn values_are_parsed_by_key() {
-        let text = "# A='0'\n\n  A='1' # said\nB='two words\nand #lines'\nC= \t# nothing\nD='x=y'\nA='2'";
+        let text = "# A='0'\n\n  A='1' # said\nB='two words\nand #lines'\nC= \t'ignored'\nD='x=y'#\nF='x'\r\nA='2'";
         for (key, expected) in
             [("A", Some("1")), ("B", Some("two words\nand #lines")), ("C", Some("")), ("D", Some("x=y")), ("E", None)]
         {
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn lines_before_the_key_must_be_valid() {
-        for line in ["A", "='x'", "A ='x'", "A=x", "A=", "A=\"x\"", "A= 'x'", "A='x", "A='x''y'", "A='x'#"] {
+        for line in ["A", "='x'", "A ='x'", "A=x", "A=", "A=\"x\"", "A='x", "A='x''y'"] {
             let text = format!("B='1'\n{line}\n");
             assert_eq!(value(&text, "B"), Ok(Some("1".to_owned())), "{line}");
             assert!(value(&text, "C").is_err_and(|error| error.contains("at line 2: ")), "{line}");

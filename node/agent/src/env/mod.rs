@@ -136,6 +136,7 @@ fn resolve_value_from(
         let value = match text {
             None => Err(format!("file {path:?} not found in volume {volume:?}")),
             Some(text) => files::value(text, key)?
+                .filter(|value| !value.is_empty())
                 .ok_or_else(|| format!("environment variable key {key:?} not found in file {path:?}")),
         };
         (value, selector.optional)
@@ -198,7 +199,7 @@ mod tests {
         );
         let node = NodeInfo::example();
         let ips = ["10.42.0.5".parse().expect("an address")];
-        let files = Files::from([(("v".to_owned(), "a.env".to_owned()), "MODE='slow'".to_owned())]);
+        let files = Files::from([(("v".to_owned(), "a.env".to_owned()), "MODE='slow'\nEMPTY=''".to_owned())]);
         let inputs = EnvInputs { pod: &pod, ips: &ips, node: &node, objects: &objects, services: &[], files: &files };
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
         let shown = match environment(container, &inputs) {
@@ -262,6 +263,12 @@ mod tests {
             &expect![[r"
                 CreateContainerConfigError: couldn't find key k in Secret demo/login
             "]],
+        );
+        check(
+            &variable(json!({"fileKeyRef": {"volumeName": "v", "path": "a.env", "key": "EMPTY"}})),
+            &expect![[r#"
+                CreateContainerConfigError: environment variable key "EMPTY" not found in file "a.env"
+            "#]],
         );
         check(
             &json!({"name": "a", "envFrom": [{"secretRef": {"name": "none"}}]}),

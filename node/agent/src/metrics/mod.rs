@@ -2,6 +2,7 @@
 //!
 //! Names, labels and buckets: pkg/kubelet/metrics/metrics.go.
 
+mod lifecycle;
 mod runtime;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use corten_base::metrics::{Exposition, Histogram, MetricType};
 use parking_lot::Mutex;
 
+use lifecycle::Lifecycle;
 pub(crate) use runtime::InstrumentedRuntime;
 
 const OPERATION_BUCKETS: [f64; 14] = {
@@ -36,6 +38,7 @@ struct Series {
     syncs: BTreeMap<&'static str, Histogram<{ SYNC_BUCKETS.len() }>>,
     starts: Histogram<{ START_BUCKETS.len() }>,
     evictions: BTreeMap<&'static str, u64>,
+    lifecycle: Lifecycle,
     disk: Option<DiskForecast>,
 }
 
@@ -123,6 +126,7 @@ impl Metrics {
         for (signal, count) in &series.evictions {
             out.count(&[("eviction_signal", signal)], *count);
         }
+        series.lifecycle.collect(out);
         if let Some(disk) = series.disk {
             disk.collect(out);
         }

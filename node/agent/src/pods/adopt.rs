@@ -63,6 +63,7 @@ pub(super) fn adopt(pod: &Pod, found: Option<PodState>, now: Timestamp) -> Obser
             continue;
         }
         *slot = slot_from_runtime(&container, attempts, status, broken, now);
+        slot.record_resources(pod, &container);
         let Some(newest) = slot.newest.as_ref().filter(|_| kind != ContainerKind::Ephemeral) else { continue };
         let ran = status.and_then(|status| status.state.as_ref()).is_some_and(|state| state.running.is_some());
         let since = restarting.as_ref().and_then(|condition| condition.last_transition_time.as_ref());
@@ -111,7 +112,7 @@ fn slot_from_runtime(
     slot.started = container.startup_probe.is_none() || same.is_some_and(|status| status.started == Some(true));
     slot.ready = container.readiness_probe.is_none() || same.is_some_and(|status| status.ready);
     slot.reference = same.map(|status| status.image.clone());
-    slot.resources = container.resources.clone();
+
     let exit = newest.exit.clone();
     slot.newest = Some(newest);
     if let Some(exit) = exit {

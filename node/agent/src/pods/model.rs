@@ -14,6 +14,7 @@ use super::resize::{self, Resize};
 use crate::api_pod::{ContainerKind, ListedContainer, containers};
 use crate::container::ContainerImages;
 use crate::ports::{ContainerState, Exit, Resources};
+use crate::resources;
 
 /// Initial and maximum CrashLoopBackOff delay.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
@@ -111,6 +112,8 @@ pub(crate) struct ContainerSlot {
     pub(crate) reference: Option<String>,
     /// The resources that the newest attempt runs with.
     pub(crate) resources: Option<ResourceRequirements>,
+    /// The pod-level resources from which it has the limits that it does not set.
+    pub(crate) pod_resources: Option<ResourceRequirements>,
     pub(crate) image: ImageState,
     /// Backoff after the last failed pull.
     pub(crate) pull_delay: Option<Duration>,
@@ -234,7 +237,7 @@ impl ContainerSlot {
     }
 
     /// Returns why the running attempt must be restarted to match the current spec, if it must.
-    pub(crate) fn restart_reason(&self, container: &Container) -> Option<String> {
+    pub(crate) fn restart_reason(&self, pod: &Pod, container: &Container) -> Option<String> {
         if !self.is_running() {
             return None;
         }
@@ -242,8 +245,14 @@ impl ContainerSlot {
         if self.reference.is_some() && self.reference != container.image {
             return Some(format!("Container {name} definition changed, will be restarted"));
         }
-        let restart = resize::needs_restart(container, self.resources.as_ref());
+        let restart = resize::needs_restart(pod, container, self);
         restart.then(|| format!("Container {name} resize requires restart"))
+    }
+
+    /// Records that the newest attempt runs with the resources of the spec.
+    pub(crate) fn record_resources(&mut self, pod: &Pod, container: &Container) {
+        self.resources.clone_from(&container.resources);
+        self.pod_resources = resources::pod_level(pod).cloned();
     }
 
     /// Records an exit.

@@ -72,7 +72,7 @@ pub(crate) fn plan(pod: &Pod, observed: &Observed, now: Timestamp) -> Plan {
         run(pod, spec, observed, now, &mut plan);
         return plan;
     }
-    stop(containers(spec), spec, observed, now, &mut plan);
+    stop(containers(spec), now + grace_of(spec), observed, &mut plan);
     let anything_runs = observed.any_running();
     // Keep the sandbox until the API server has the terminal phase; otherwise a restarted agent would run the pod
     // again.
@@ -94,20 +94,20 @@ pub(crate) fn deadline(spec: &PodSpec, observed: &Observed) -> Option<Timestamp>
 }
 
 /// Advances the containers that are being stopped. If the `whole` pod is stopping, all preStop hooks run at once, but a
-/// sidecar is signalled only after all later containers have exited.
+/// sidecar is signalled only after all later containers have exited, except ephemeral ones.
 fn continue_stopping(spec: &PodSpec, observed: &Observed, whole: bool, now: Timestamp, plan: &mut Plan) {
     let mut running: Vec<(ContainerKind, String, Option<Stopping>)> = Vec::new();
-    // Ephemeral containers keep running while the others restart, so nothing waits for them.
+    // Ephemeral containers keep running while the others restart.
     let stays = |kind| kind == ContainerKind::Ephemeral && observed.restarting_all && observed.stop.is_none();
     for (kind, container) in containers(spec).filter(|(kind, _)| !stays(*kind)) {
         if let Some(slot) = observed.slots.get(&container.name).filter(|slot| slot.is_running()) {
             running.push((kind, container.name.clone(), slot.stopping));
         }
     }
-    let last = running.len().saturating_sub(1);
+    let last = running.iter().rposition(|(kind, ..)| *kind != ContainerKind::Ephemeral);
     for (index, (kind, name, stopping)) in running.into_iter().enumerate() {
         let Some(Stopping { deadline, stage }) = stopping else { continue };
-        let may_signal = !whole || kind != ContainerKind::Sidecar || index == last;
+        let may_signal = !whole || kind != ContainerKind::Sidecar || Some(index) == last;
         match stage {
             StopStage::Hook if deadline > now => plan.wake_at(deadline),
             StopStage::Hook | StopStage::AwaitingSignal if may_signal => plan.actions.push(Action::Signal(name)),
@@ -118,26 +118,25 @@ fn continue_stopping(spec: &PodSpec, observed: &Observed, whole: bool, now: Time
     }
 }
 
-/// Stops all running containers, then restarts them all. Ephemeral containers are not affected.
+/// Stops all running containers without a grace period, then restarts them all. Ephemeral containers are not affected.
 fn restart_all(spec: &PodSpec, observed: &Observed, now: Timestamp, plan: &mut Plan) {
     let not_ephemeral = |(kind, _): &ListedContainer<'_>| *kind != ContainerKind::Ephemeral;
-    stop(containers(spec).filter(not_ephemeral), spec, observed, now, plan);
+    stop(containers(spec).filter(not_ephemeral), now, observed, plan);
     let runs = |(_, container): ListedContainer<'_>| slot(observed, &container.name).is_running();
     if plan.actions.is_empty() && !containers(spec).filter(not_ephemeral).any(runs) {
         plan.actions.push(Action::StartOver);
     }
 }
 
-/// Stops these containers with one common deadline.
+/// Stops these containers with one common deadline: that of a stop request, or else `default`.
 fn stop<'a>(
     containers: impl Iterator<Item = ListedContainer<'a>>,
-    spec: &PodSpec,
+    default: Timestamp,
     observed: &Observed,
-    now: Timestamp,
     plan: &mut Plan,
 ) {
     let requested = observed.stop_deadline();
-    let until = requested.unwrap_or_else(|| now + grace_of(spec));
+    let until = requested.unwrap_or(default);
     for (_, container) in containers {
         let Some(slot) = observed.slots.get(&container.name).filter(|slot| slot.is_running()) else { continue };
         // A shorter grace period replaces the current one.
@@ -204,7 +203,7 @@ fn ensure_running(pod: &Pod, listed: &ListedContainer<'_>, slot: &ContainerSlot,
     let (kind, container) = (listed.0, &listed.1);
     let name = container.name.clone();
     if slot.is_running() {
-        let Some(why) = slot.restart_reason(container).filter(|_| slot.stopping.is_none()) else { return };
+        let Some(why) = slot.restart_reason(pod, container).filter(|_| slot.stopping.is_none()) else { return };
         match slot.image {
             // Keep it running until the replacement's image is available.
             ImageState::Unknown => plan.actions.push(Action::FetchImage(name)),

@@ -16,7 +16,8 @@ use super::admission::{Shortage, shortage};
 use super::model::{ContainerSlot, Observed};
 use crate::allocatable::Allocatable;
 use crate::api_pod::containers;
-use crate::resources::{self, amounts_in};
+use crate::ports::Resources;
+use crate::resources::{self, amounts_in, effective_amounts, pod_level};
 
 /// Resizable resources.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
@@ -31,19 +32,34 @@ pub(crate) struct Resize {
 }
 
 /// Whether two requirements are equal in the resizable resources.
-pub(crate) fn is_same(one: Option<&ResourceRequirements>, other: Option<&ResourceRequirements>) -> bool {
-    RESIZABLE.iter().all(|name| !differs(one, other, name))
+fn is_same(one: Option<&ResourceRequirements>, other: Option<&ResourceRequirements>) -> bool {
+    RESIZABLE.iter().all(|name| amounts_in(one, name) == amounts_in(other, name))
 }
 
-fn differs(one: Option<&ResourceRequirements>, other: Option<&ResourceRequirements>, name: &str) -> bool {
-    amounts_in(one, name) != amounts_in(other, name)
+/// Whether a container's actual amounts of a resource differ from the allocated ones.
+fn differs(pod: &Pod, container: &Container, slot: &ContainerSlot, name: &str) -> bool {
+    let actual = effective_amounts(slot.resources.as_ref(), slot.pod_resources.as_ref(), name);
+    let allocated = effective_amounts(container.resources.as_ref(), pod_level(pod), name);
+    actual != allocated
+}
+
+/// Whether a container runs, but not with its allocated resources.
+fn is_behind(pod: &Pod, container: &Container, slot: &ContainerSlot) -> bool {
+    // A limit that equals the inherited one changes no cgroup, but the status must still report it.
+    let is_reported = is_same(slot.resources.as_ref(), container.resources.as_ref());
+    slot.is_running() && (!is_reported || RESIZABLE.iter().any(|name| differs(pod, container, slot, name)))
+}
+
+/// Whether the limits of a container must be changed while it runs.
+pub(crate) fn resizes_in_place(pod: &Pod, container: &Container, slot: &ContainerSlot) -> bool {
+    is_behind(pod, container, slot) && slot.restart_reason(pod, container).is_none()
 }
 
 /// Whether a container must restart to change from its actual to its allocated resources.
-pub(crate) fn needs_restart(container: &Container, actual: Option<&ResourceRequirements>) -> bool {
+pub(crate) fn needs_restart(pod: &Pod, container: &Container, slot: &ContainerSlot) -> bool {
     let policies =
         || container.resize_policy.iter().flatten().filter(|policy| policy.restart_policy == "RestartContainer");
-    policies().any(|policy| differs(container.resources.as_ref(), actual, &policy.resource_name))
+    policies().any(|policy| differs(pod, container, slot, &policy.resource_name))
 }
 
 /// Returns the desired pod with its previously allocated resources.
@@ -108,20 +124,45 @@ pub(crate) fn check_fit(desired: &Pod, others: &[Arc<Pod>], node: &Allocatable) 
 
 /// Whether the pod or any container does not yet run with its allocated resources.
 pub(crate) fn is_in_progress(pod: &Pod, observed: &Observed) -> bool {
-    is_behind(pod, observed, |_, _| true)
+    any_container(pod, observed, is_behind)
+        || observed.limits.as_ref().is_some_and(|limits| *limits != resources::pod(pod))
 }
 
-/// Like `is_in_progress`, but ignores containers that restart for the resize.
+/// Whether any limit can be changed now, without a restart.
 pub(crate) fn needs_update(pod: &Pod, observed: &Observed) -> bool {
-    is_behind(pod, observed, |slot, container| slot.restart_reason(container).is_none())
+    any_container(pod, observed, resizes_in_place)
+        || observed.limits.as_ref().is_some_and(|limits| *limits != next_pod_limits(pod, observed))
 }
 
-fn is_behind(pod: &Pod, observed: &Observed, counts: impl Fn(&ContainerSlot, &Container) -> bool) -> bool {
-    let behind = pod.spec.iter().flat_map(containers).any(|(_, container)| {
-        let slot = observed.slots.get(&container.name).filter(|slot| slot.is_running() && counts(slot, &container));
-        slot.is_some_and(|slot| !is_same(slot.resources.as_ref(), container.resources.as_ref()))
-    });
-    behind || observed.limits.as_ref().is_some_and(|limits| *limits != resources::pod(pod))
+/// Returns the limits for the pod's cgroup. They do not shrink while a container that is about to be restarted still
+/// runs with its old resources.
+pub(crate) fn next_pod_limits(pod: &Pod, observed: &Observed) -> Resources {
+    let awaits_restart = |pod: &Pod, container: &Container, slot: &ContainerSlot| {
+        is_behind(pod, container, slot) && !resizes_in_place(pod, container, slot)
+    };
+    if any_container(pod, observed, awaits_restart) {
+        transitional_pod_limits(pod, observed)
+    } else {
+        resources::pod(pod)
+    }
+}
+
+/// Returns the larger of each current and allocated limit of the pod's cgroup; no limit counts as the largest.
+pub(crate) fn transitional_pod_limits(pod: &Pod, observed: &Observed) -> Resources {
+    let allocated = resources::pod(pod);
+    let Some(current) = &observed.limits else { return allocated };
+    let larger = |one: Option<i64>, other: Option<i64>| one.zip(other).map(|(one, other)| one.max(other));
+    Resources {
+        cpu_shares: current.cpu_shares.max(allocated.cpu_shares),
+        cpu_quota: larger(current.cpu_quota, allocated.cpu_quota),
+        memory_limit: larger(current.memory_limit, allocated.memory_limit),
+        ..allocated
+    }
+}
+
+fn any_container(pod: &Pod, observed: &Observed, holds: impl Fn(&Pod, &Container, &ContainerSlot) -> bool) -> bool {
+    let mut all = pod.spec.iter().flat_map(containers);
+    all.any(|(_, container)| observed.slots.get(&container.name).is_some_and(|slot| holds(pod, &container, slot)))
 }
 
 /// Returns the resources by container as JSON, for events.
@@ -182,8 +223,8 @@ mod tests {
                     {"resourceName": "memory", "restartPolicy": "RestartContainer"}]}))
             .expect("a container")
         };
-        let now = container("1", "1Gi");
-        assert!(!needs_restart(&container("2", "1Gi"), now.resources.as_ref()));
-        assert!(needs_restart(&container("2", "2Gi"), now.resources.as_ref()));
+        let slot = ContainerSlot { resources: container("1", "1Gi").resources, ..ContainerSlot::default() };
+        assert!(!needs_restart(&Pod::default(), &container("2", "1Gi"), &slot));
+        assert!(needs_restart(&Pod::default(), &container("2", "2Gi"), &slot));
     }
 }

@@ -15,6 +15,7 @@ use corten_base::Timestamp;
 
 use super::model::{ContainerSlot, ImageState, Observed, PostStart, Sandbox, TerminationInfo, final_exit, final_phase};
 use super::resize;
+use super::worker::UNKNOWN_EXIT_CODE;
 use crate::api_pod::{ContainerKind, ListedContainer, containers};
 use crate::ports::{ContainerState, Exit, Identity};
 use crate::volumes::is_recursive;
@@ -42,23 +43,28 @@ pub(crate) fn status(
 ) -> PodStatus {
     let before = pod.status.clone().unwrap_or_default();
     let Some(spec) = &pod.spec else { return before };
-    let end = final_phase(pod, observed);
+    let outcome = final_phase(pod, observed);
+    // A terminal phase tells controllers that the pod's resources and volumes are free, and that its container statuses
+    // are final. It therefore waits for the containers that are being stopped, such as sidecars.
+    let end = outcome.filter(|_| observed.final_phase.is_some() || !observed.any_running());
     let describe = |kinds: &[ContainerKind]| -> Vec<ContainerStatus> {
         let listed = containers(spec).filter(|(kind, _)| kinds.contains(kind));
-        let statuses = listed.map(|listed| container(pod, &listed, observed, &before, end.is_some()));
+        let statuses = listed.map(|listed| container(pod, &listed, observed, &before, outcome.is_some()));
         statuses.map(|status| with_scheme(status, runtime)).collect()
     };
-    let init = describe(&[ContainerKind::Init, ContainerKind::Sidecar]);
-    let main = describe(&[ContainerKind::Main]);
+    let mut init = describe(&[ContainerKind::Init, ContainerKind::Sidecar]);
+    let mut main = describe(&[ContainerKind::Main]);
     let ephemeral = describe(&[ContainerKind::Ephemeral]);
     // As upstream: a container that has never run keeps the whole pod pending.
     let phase = end.unwrap_or(if main.iter().all(has_run) { "Running" } else { "Pending" });
-    let (reason, message) = if observed.deadline_exceeded {
+    let (reason, message) = if end.is_none() {
+        (before.reason.clone(), before.message.clone())
+    } else if observed.deadline_exceeded {
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
         (Some("DeadlineExceeded".to_owned()), Some(message))
     } else if let Some(refusal) = &observed.rejection {
         (Some(refusal.reason.clone()), Some(format!("Pod was rejected: {}", refusal.message)))
-    } else if observed.shutdown.is_some() && end.is_some() {
+    } else if observed.shutdown.is_some() {
         (Some("Terminated".to_owned()), Some(SHUTDOWN_MESSAGE.to_owned()))
     } else {
         (before.reason.clone(), before.message.clone())
@@ -72,11 +78,17 @@ pub(crate) fn status(
     let was_rejected =
         observed.rejection.is_some() || (observed.final_phase.is_some() && before.container_statuses.is_none());
     let has_containers = !was_rejected || init.iter().chain(&main).any(has_run);
+    // A pod that has failed is unready at once.
+    let failure = outcome.filter(|_| observed.deadline_exceeded || observed.rejection.is_some());
+    let conditions = conditions(pod, observed, last_status, (&init, &main), end.or(failure), now);
+    if end.is_some() && !observed.any_running() {
+        terminate_waiting(&mut init, &mut main);
+    }
     PodStatus {
         phase: Some(phase.to_owned()),
         reason,
         message,
-        conditions: Some(conditions(pod, observed, last_status, (&init, &main), end, now)),
+        conditions: Some(conditions),
         host_ip: node_ips.first().map(ToString::to_string),
         host_ips: Some(node_ips.iter().map(|ip| HostIP { ip: ip.to_string() }).collect()),
         pod_ip: ips.first().cloned(),
@@ -89,6 +101,27 @@ pub(crate) fn status(
         resources: spec.resources.clone(),
         allocated_resources: spec.resources.as_ref().and_then(|resources| resources.requests.clone()),
         ..before
+    }
+}
+
+/// Reports the containers that were due to start when the pod ended as terminated, so that clients stop waiting for
+/// them. The containers behind an unfinished init container stay waiting.
+///
+/// Behaviour: pkg/kubelet/status (TerminatePod) of Kubernetes v1.36.
+fn terminate_waiting(init: &mut [ContainerStatus], main: &mut [ContainerStatus]) {
+    let exit_code = |status: &ContainerStatus| Some(status.state.as_ref()?.terminated.as_ref()?.exit_code);
+    let is_initialized = init.last().is_none_or(|last| exit_code(last) == Some(0)) || main.iter().any(has_run);
+    let init_count = init.iter().rposition(has_run).unwrap_or(0) + 1;
+    let due = init.iter_mut().take(init_count).chain(main.iter_mut().filter(|_| is_initialized));
+    for status in due.filter(|status| exit_code(status).is_none()) {
+        let terminated = ContainerStateTerminated {
+            exit_code: UNKNOWN_EXIT_CODE,
+            reason: Some("ContainerStatusUnknown".to_owned()),
+            message: Some("The container could not be located when the pod was terminated".to_owned()),
+            ..ContainerStateTerminated::default()
+        };
+        status.state = Some(ApiState { terminated: Some(terminated), ..ApiState::default() });
+        (status.ready, status.started) = (false, Some(false));
     }
 }
 
@@ -386,7 +419,8 @@ fn conditions(
     }
     // A restarted agent needs this condition, so it stays until all containers have started.
     if observed.restarting_all {
-        all.push(true_condition(ALL_RESTARTING, Some("ContainerExited"), None));
+        let message = "container exited with restart policy rule".to_owned();
+        all.push(true_condition(ALL_RESTARTING, Some("RestartAllContainersStarted"), Some(&message)));
     } else if observed.slots.values().any(|slot| slot.force_restart && slot.stale) {
         all.push(true_condition(ALL_RESTARTING, Some(CONTAINERS_STARTING), None));
     } else if before.iter().any(|condition| condition.type_ == ALL_RESTARTING) {

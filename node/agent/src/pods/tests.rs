@@ -631,3 +631,114 @@ fn probe_results_are_restored_only_for_running_containers() {
         assert_eq!((slot.ready, slot.started), (recalled, recalled), "{id}");
     }
 }
+
+fn limited(name: &str, cpu: &str) -> Value {
+    json!({"name": name, "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": cpu}}})
+}
+
+/// The state of a pod whose first container runs with the resources of this spec.
+fn running_as(pod: &Pod, name: &'static str) -> Observed {
+    let mut slot = running(0);
+    slot.record_resources(pod, crate::api_pod::regular_containers(pod).next().expect("a container"));
+    Observed { limits: Some(crate::resources::pod(pod)), ..with([(name, slot)]) }
+}
+
+fn actions(pod: &Pod, observed: &Observed) -> Vec<Action> {
+    plan(pod, observed, at(120)).actions
+}
+
+#[test]
+fn a_running_init_container_is_resized_in_place() {
+    let sized = |cpu| pod(json!({"initContainers": [limited("init", cpu)], "containers": [limited("c", "1")]}));
+    let (before, after) = (running_as(&sized("20m"), "init"), running_as(&sized("25m"), "init"));
+    assert_eq!(actions(&sized("25m"), &before), [Action::Resize]);
+    assert_eq!(actions(&sized("25m"), &after), []);
+    for (observed, cpu, is_in_progress) in [(before, "20m", true), (after, "25m", false)] {
+        let reported = json!(status(&sized("25m"), &observed, None, &[], RUNTIME, at(120)));
+        let init = &reported["initContainerStatuses"][0];
+        assert_eq!([&init["resources"]["limits"]["cpu"], &init["allocatedResources"]["cpu"]], [cpu, "25m"]);
+        assert_eq!(describe(&sized("25m"), &observed).contains("PodResizeInProgress=True"), is_in_progress);
+    }
+}
+
+#[test]
+fn the_pod_shrinks_only_after_a_restarting_container_has_exited() {
+    let sized = |cpu| {
+        let mut container = limited("c", cpu);
+        container["resizePolicy"] = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+        pod(json!({"containers": [container]}))
+    };
+    let mut observed = running_as(&sized("500m"), "c");
+    std::assert_matches!(actions(&sized("600m"), &observed)[..], [Action::Resize, Action::Stop { .. }]);
+    std::assert_matches!(actions(&sized("400m"), &observed)[..], [Action::Stop { .. }]);
+    observed.slots.insert("c".to_owned(), ended(0, 0, 0));
+    assert_eq!(actions(&sized("400m"), &observed), [Action::Resize, Action::Start("c".to_owned())]);
+}
+
+#[test]
+fn a_pod_level_resize_reaches_the_containers_that_inherit_the_limit() {
+    let sized = |memory: &str, container: &Value| {
+        pod(json!({"resources": {"limits": {"memory": memory}}, "containers": [container]}))
+    };
+    let restart = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+    for (container, expected) in [
+        (json!({"name": "c"}), (true, false)),
+        (json!({"name": "c", "resizePolicy": restart}), (false, true)),
+        (json!({"name": "c", "resizePolicy": restart, "resources": {"limits": {"memory": "1Mi"}}}), (false, false)),
+    ] {
+        let (slot, pod) = (&running_as(&sized("1Gi", &container), "c").slots["c"], sized("2Gi", &container));
+        let spec = &pod.spec.as_ref().expect("a spec").containers[0];
+        let found = (super::resize::resizes_in_place(&pod, spec, slot), slot.restart_reason(&pod, spec).is_some());
+        assert_eq!(found, expected, "{container}");
+    }
+}
+
+#[test]
+fn the_terminal_phase_waits_for_the_last_container() {
+    let job = pod(json!({
+        "restartPolicy": "Never",
+        "initContainers": [{"name": "side", "restartPolicy": "Always"}], "containers": [{"name": "c"}],
+    }));
+    let phase = |observed: &Observed| {
+        let status = status(&job, observed, None, &[], RUNTIME, at(120));
+        format!("{} {}", status.phase.unwrap_or_default(), status.reason.unwrap_or_default())
+    };
+    assert_eq!(phase(&with([("side", running(0)), ("c", ended(0, 0, 0))])), "Running ");
+    assert_eq!(phase(&with([("side", ended(0, 143, 0)), ("c", ended(0, 0, 0))])), "Succeeded ");
+    let late = |slot| Observed { deadline_exceeded: true, ..with([("side", ended(0, 0, 0)), ("c", slot)]) };
+    assert_eq!(phase(&late(running(0))), "Running ");
+    assert!(describe(&job, &late(running(0))).contains("\nReady=False PodFailed\n"));
+    assert_eq!(phase(&late(ended(0, 143, 0))), "Failed DeadlineExceeded");
+}
+
+#[test]
+fn containers_that_were_due_to_start_are_terminated_with_their_pod() {
+    let mut pod = pod(json!({"initContainers": [{"name": "a"}, {"name": "b"}], "containers": [{"name": "c"}]}));
+    let (done, unknown, waiting) = ("Completed 0", "ContainerStatusUnknown 137", "PodInitializing");
+    for (slots, expected) in [
+        (vec![], [unknown, waiting, waiting]),
+        (vec![("a", ended(0, 0, 0))], [done, waiting, waiting]),
+        (vec![("a", ended(0, 0, 0)), ("b", ended(0, 0, 0))], [done, done, unknown]),
+    ] {
+        pod.status = None;
+        let mut observed = stopping(with(slots), 5);
+        let text = describe(&pod, &observed);
+        let states = text.lines().filter_map(|line| line.split_once("restarts=0 ")?.1.strip_suffix(" / -"));
+        assert_eq!(Vec::from_iter(states), expected);
+        // The status stays the same once it has been written.
+        pod.status = Some(status(&pod, &observed, None, &[], RUNTIME, at(120)));
+        observed.final_phase = Some("Failed".to_owned());
+        assert_eq!(describe(&pod, &observed), text);
+    }
+}
+
+#[test]
+fn a_sidecar_does_not_wait_for_an_ephemeral_container() {
+    let pod = pod(json!({
+        "initContainers": [{"name": "side", "restartPolicy": "Always"}], "containers": [{"name": "c"}],
+        "ephemeralContainers": [{"name": "debug"}],
+    }));
+    let debug = ending(StopStage::Signalled { kill_at: at(129) }, 129);
+    let slots = [("side", ending(StopStage::AwaitingSignal, 129)), ("c", ended(0, 0, 0)), ("debug", debug)];
+    assert_eq!(actions(&pod, &stopping(with(slots), 9)), [Action::Signal("side".to_owned())]);
+}

@@ -226,7 +226,7 @@ pub(crate) fn cadvisor(machine: &MachineStats, pods: &[(PodStats, PodDiskUsage)]
                 network: &[],
                 disk_io: stats.usage.container_disk_io.get(&container.id).map_or(&[], Vec::as_slice),
                 disk_bytes: written.map(|(_, layer, _)| layer.bytes),
-                limits: spec.map(resources::container),
+                limits: spec.map(|spec| resources::container(&stats.view.pod, spec)),
             });
         }
         rows.push(Row {

@@ -111,6 +111,19 @@ pub(super) fn prepare(path: &Path, group: Option<u32>, on_mismatch: bool) -> Res
     }
 }
 
+/// Whether a pod's `fsGroup` must be applied to the volume at `path`. That would undo the modes that a running program
+/// has set, and PostgreSQL refuses files that its group can write. It is therefore skipped if this pod has the volume
+/// mounted already, as after a restart of the agent, or if another pod has it mounted with the same group. `exposed` is
+/// the mount point of [`expose`], relative to a pod's directory.
+pub(super) fn needs_group(path: &Path, group: u32, pod_dir: &Path, exposed: &Path) -> bool {
+    let is_shared = || {
+        let mounts = pod_dir.parent().and_then(|pods| tree::mounts_below(pods).ok()).unwrap_or_default();
+        mounts.iter().any(|mount| mount.ends_with(exposed))
+    };
+    let has_group = fs::metadata(path).is_ok_and(|metadata| metadata.gid() == group);
+    !(tree::is_mount(&pod_dir.join(exposed)) || has_group && is_shared())
+}
+
 /// Mounts a volume where the kubelet has it, which is where backup tools such as Velero look. Containers do not use
 /// this mount, so a failure is only logged.
 pub(super) fn expose(path: &Path, target: &Path) {

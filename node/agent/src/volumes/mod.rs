@@ -6,6 +6,7 @@
 //! volume-subpaths/<volume>/<container>/<n> bind mounts of `subPath` targets
 //! exclusive-volumes/<name>/                marks the pod as the one user of a ReadWriteOncePod volume
 //! containers/<name>/<n>.termination-log    termination messages
+//! shm/                                     the containers' common /dev/shm
 //! etc-hosts  hostname  resolv.conf
 //! ```
 //! Setup is idempotent: after an agent restart it changes only what differs. One task per pod updates the files
@@ -32,6 +33,7 @@ mod ownership;
 mod payload;
 mod render;
 mod replicas;
+mod shared_memory;
 mod sub_path;
 mod tokens;
 mod tree;
@@ -81,6 +83,7 @@ use csi::CsiVolume;
 use operations::{PendingOperations, Step};
 use payload::{Owner, Payload};
 use render::{MemoryMedium, VolumePlan};
+use shared_memory::SharedMemory;
 use tokens::Tokens;
 
 /// Volume manager for all pods of a node.
@@ -103,7 +106,7 @@ pub(crate) struct Volumes {
     started: Timestamp,
     clock: Clock,
     random: Random,
-    /// Whether Secret and projected volumes are on tmpfs.
+    /// Whether Secret and projected volumes, and the common `/dev/shm` of a pod, are on tmpfs.
     pub(crate) secrets_in_memory: bool,
     /// Whether other programs may look for volumes in the pods' directories.
     pub(crate) has_plugins: bool,
@@ -119,6 +122,7 @@ pub(crate) struct PodVolumes {
     sources: Arc<Sources>,
     /// Keyed by volume name.
     plans: BTreeMap<String, VolumePlan>,
+    shared_memory: SharedMemory,
     pod: watch::Sender<Arc<Pod>>,
     updater: Option<AbortOnDropHandle<()>>,
     csi_maintenance: Option<AbortOnDropHandle<()>>,
@@ -175,7 +179,7 @@ impl Volumes {
         let volumes: Vec<Volume> = pod.spec.as_ref().and_then(|spec| spec.volumes.clone()).unwrap_or_default();
         let used = self.sources.watch_pod(pod);
         let mut plans = BTreeMap::new();
-        for volume in volumes.iter().filter(|volume| is_local(volume) || is_used(pod, &volume.name)) {
+        for volume in volumes.iter().filter(|volume| is_used(pod, &volume.name)) {
             let plan = match claim_of(pod, volume) {
                 Some(claim) => self.plan_claim(pod, volume, &claim, &used).await?,
                 None => self.plan_inline(pod, volume, &dir).await?,
@@ -208,7 +212,9 @@ impl Volumes {
         };
         let files = updater.render().await?;
         let (stamp, group) = (updater.stamp(), Owner::from_pod(pod).group);
+        let shared_memory = if self.secrets_in_memory { SharedMemory::of(pod) } else { SharedMemory::Container };
         let job = SetupJob {
+            shared_memory,
             dir: dir.clone(),
             plans: plans.clone(),
             files,
@@ -229,6 +235,7 @@ impl Volumes {
             node: Arc::clone(&self.node),
             sources: Arc::clone(&self.sources),
             plans,
+            shared_memory,
             pod: pod_sender,
             updater,
             csi_maintenance,
@@ -256,6 +263,11 @@ impl Volumes {
             }
             VolumePlan::Projected { dir, in_memory } => {
                 VolumePlan::Projected { dir, in_memory: in_memory && self.secrets_in_memory }
+            }
+            VolumePlan::EmptyDir { dir, memory: Some(MemoryMedium { size, page_size: None }) } => {
+                // The kernel's default would be half of the memory.
+                let size = size.into_iter().chain([self.node.allocatable.memory_bytes]).min();
+                VolumePlan::EmptyDir { dir, memory: Some(MemoryMedium { size, page_size: None }) }
             }
             plan => plan,
         })
@@ -381,6 +393,12 @@ impl PodVolumes {
         }
     }
 
+    /// Whether the pod uses a volume that is not set up, as it may after an ephemeral container is added.
+    pub(crate) fn lacks_volume_of(&self, pod: &Pod) -> bool {
+        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        volumes.any(|volume| !self.plans.contains_key(&volume.name) && is_used(pod, &volume.name))
+    }
+
     /// Stops updating the volumes. Call before removing the pod.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
@@ -441,13 +459,8 @@ impl PodVolumes {
     }
 }
 
-/// Returns whether the agent creates the volume locally, as opposed to a claim, CSI or NFS volume.
-fn is_local(volume: &Volume) -> bool {
-    let is_claim = volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
-    !is_claim && volume.csi.is_none() && volume.nfs.is_none()
-}
-
-/// Returns whether any container uses the volume. As upstream, unused claim, CSI and NFS volumes are not mounted.
+/// Returns whether any container uses the volume. As upstream, other volumes are not set up, so their sources need not
+/// exist.
 fn is_used(pod: &Pod, volume: &str) -> bool {
     let Some(spec) = &pod.spec else { return false };
     containers(spec).any(|(_, container)| {
@@ -465,6 +478,7 @@ pub(crate) fn is_external(plugin: &std::ffi::OsStr) -> bool {
 struct SetupJob {
     dir: PathBuf,
     plans: BTreeMap<String, VolumePlan>,
+    shared_memory: SharedMemory,
     files: Vec<(PathBuf, Payload)>,
     stamp: String,
     group: Option<u32>,
@@ -479,17 +493,22 @@ impl SetupJob {
     fn run(self) -> Result<Vec<String>, VolumeError> {
         create_private_dir(&self.dir)?;
         let warnings = PodFiles::write(&self.dir, &self.pod, &self.ips, &self.node).map_err(VolumeError::Pod)?;
+        self.shared_memory.set_up(&self.dir)?;
         for (name, plan) in &self.plans {
             let set_up = |message| VolumeError::SetUp { volume: name.clone(), message };
             match plan {
                 VolumePlan::EmptyDir { dir, memory: None } => create_volume_dir(dir, false, self.group)?,
                 VolumePlan::EmptyDir { dir, memory: Some(memory) } => mount_memory_volume(dir, memory, self.group)?,
+                // An init container may yet create the path, so it is not touched until a container mounts it.
+                VolumePlan::HostPath { kind, .. } if kind.is_empty() => {}
                 VolumePlan::HostPath { path, kind, .. } => host_path::check(path, kind).map_err(set_up)?,
                 VolumePlan::Local { name: volume, path, read_only, .. } => {
-                    let group = self.group.filter(|_| !read_only);
+                    let exposed = Path::new("volumes").join(LOCAL_VOLUME_PLUGIN).join(volume);
+                    let group =
+                        self.group.filter(|group| !read_only && local::needs_group(path, *group, &self.dir, &exposed));
                     local::prepare(path, group, on_root_mismatch(&self.pod)).map_err(set_up)?;
                     if self.has_plugins {
-                        local::expose(path, &self.dir.join("volumes").join(LOCAL_VOLUME_PLUGIN).join(volume));
+                        local::expose(path, &self.dir.join(exposed));
                     }
                 }
                 VolumePlan::Projected { dir, in_memory: false } => create_volume_dir(dir, true, self.group)?,

@@ -1,12 +1,12 @@
 //! Container mounts for a pod's volumes and generated files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use corten_api::api::core::v1::{Container, VolumeMount};
 
 use super::render::VolumePlan;
-use super::{PodVolumes, csi, sub_path, writer};
+use super::{PodVolumes, csi, host_path, shared_memory, sub_path, writer};
 use crate::env::{Files, config_error, expand};
 use crate::files::{self, PodFiles};
 use crate::ports::{ImageFiles, Mount, PortError, Propagation};
@@ -33,12 +33,14 @@ impl PodVolumes {
         let termination_log = files::termination_log(&self.dir, &container.name, attempt);
         files::create_termination_log(&termination_log)
             .map_err(|error| config_error(format!("cannot create {}: {error}", termination_log.display())))?;
-        for (source, target, read_only) in [
+        let generated = [
             (self.dir.join(PodFiles::HOSTS), Path::new("/etc/hosts"), false),
             (self.dir.join(PodFiles::HOSTNAME), Path::new("/etc/hostname"), read_only_root),
             (self.dir.join(PodFiles::RESOLV_CONF), Path::new("/etc/resolv.conf"), read_only_root),
             (termination_log, Path::new(termination.unwrap_or(DEFAULT_TERMINATION_LOG)), false),
-        ] {
+        ];
+        let shm = self.shared_memory.source(&self.dir).map(|source| (source, Path::new(shared_memory::PATH), false));
+        for (source, target, read_only) in generated.into_iter().chain(shm) {
             // Mounts in the spec take precedence. Also skip targets below a Bidirectional mount: the mount would
             // propagate over the host's own file and stay there.
             let is_shared = |mount: &Mount| mount.propagation == Propagation::Bidirectional;
@@ -118,7 +120,12 @@ impl PodVolumes {
                 (path, false)
             }
             VolumePlan::EmptyDir { dir, .. } | VolumePlan::Nfs { dir, .. } => (dir, false),
-            VolumePlan::HostPath { path, .. } => (path, false),
+            VolumePlan::HostPath { path, kind, .. } => {
+                if kind.is_empty() {
+                    host_path::check(path, kind).map_err(config_error)?;
+                }
+                (path, false)
+            }
             VolumePlan::Local { path, .. } => {
                 // An external runtime would create a directory that was lost since the pod started.
                 super::local::prepare(path, None, false).map_err(config_error)?;
@@ -213,18 +220,17 @@ fn resolve_sub_path(volume_mount: &VolumeMount, environment: &[(String, String)]
 }
 
 fn expand_sub_path_expr(expression: &str, environment: &[(String, String)]) -> Result<String, String> {
-    let missing = std::cell::RefCell::new(None);
+    let missing = std::cell::RefCell::new(BTreeSet::new());
     let path = expand(expression, |name| {
         let value = environment.iter().find(|(variable, _)| variable == name).map(|(_, value)| value.clone());
-        if value.is_none() {
-            missing.borrow_mut().get_or_insert_with(|| name.to_owned());
+        // An empty value would mount the parent directory, which may hold the files of other pods.
+        if value.as_ref().is_none_or(String::is_empty) {
+            missing.borrow_mut().insert(name.to_owned());
         }
         value
     });
-    match missing.into_inner() {
-        Some(name) => Err(format!("missing value for {name:?}")),
-        None => Ok(path),
-    }
+    let missing = Vec::from_iter(missing.into_inner());
+    if missing.is_empty() { Ok(path) } else { Err(format!("missing value for {}", missing.join(", "))) }
 }
 
 #[cfg(test)]
@@ -234,7 +240,8 @@ mod tests {
 
     #[test]
     fn sub_paths_stay_inside() {
-        let environment = [("POD".to_owned(), "web-1".to_owned()), ("UP".to_owned(), "..".to_owned())];
+        let environment = [("POD", "web-1"), ("UP", ".."), ("EMPTY", "")];
+        let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let check = |field: &str, path: &str| {
             let volume_mount =
                 serde_json::from_value(json!({"name": "v", "mountPath": "/x", field: path})).expect("a mount");
@@ -244,7 +251,7 @@ mod tests {
         assert_eq!(check("subPath", "$(POD)"), Ok(Some("$(POD)".to_owned())));
         assert_eq!(check("subPath", ""), Ok(None));
         assert_eq!(check("subPathExpr", "logs/$(POD)"), Ok(Some("logs/web-1".to_owned())));
-        assert_eq!(check("subPathExpr", "$(NONE)"), Err("missing value for \"NONE\"".to_owned()));
+        assert_eq!(check("subPathExpr", "$(NONE)/$(EMPTY)"), Err("missing value for EMPTY, NONE".to_owned()));
         for (field, path) in [("subPath", "../x"), ("subPath", "/x"), ("subPathExpr", "a/$(UP)/b")] {
             assert!(check(field, path).is_err(), "{path}");
         }

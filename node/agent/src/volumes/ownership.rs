@@ -37,12 +37,17 @@ pub(super) fn apply_fs_group(dir: &Path, group: u32, on_mismatch: bool) -> io::R
     if on_mismatch && stat.st_gid == group && stat.st_mode & WRITABLE_DIR_MASK == WRITABLE_DIR_MASK {
         return Ok(());
     }
-    apply_to_children(&root, group, 0)?;
-    // Change the root last, so that an interrupted walk is repeated.
-    apply_to_file(&root, group)
+    // As upstream, files that refuse the change do not stop the pod: an NFS server may squash root, for example.
+    let mut refusal = None;
+    apply_to_tree(&root, group, 0, &mut refusal)?;
+    if let Some(error) = refusal {
+        tracing::warn!(dir = %dir.display(), group, %error, "cannot apply fsGroup to some files of a volume");
+    }
+    Ok(())
 }
 
-fn apply_to_children(dir: &OwnedFd, group: u32, depth: u32) -> io::Result<()> {
+/// Walks a directory. An error in changing a file is stored in `refusal`, and does not end the walk.
+fn apply_to_tree(dir: &OwnedFd, group: u32, depth: u32, refusal: &mut Option<io::Error>) -> io::Result<()> {
     if depth > MAX_DEPTH {
         return Err(io::Error::other(format!("directories are nested more than {MAX_DEPTH} levels deep")));
     }
@@ -60,13 +65,12 @@ fn apply_to_children(dir: &OwnedFd, group: u32, depth: u32) -> io::Result<()> {
         };
         match FileType::from_raw_mode(fstat(&file)?.st_mode) {
             FileType::Symlink => {}
-            FileType::Directory => {
-                apply_to_children(&file, group, depth + 1)?;
-                apply_to_file(&file, group)?;
-            }
-            _ => apply_to_file(&file, group)?,
+            FileType::Directory => apply_to_tree(&file, group, depth + 1, refusal)?,
+            _ => *refusal = apply_to_file(&file, group).err().or(refusal.take()),
         }
     }
+    // Change the directory last, so that an interrupted walk is repeated.
+    *refusal = apply_to_file(dir, group).err().or(refusal.take());
     Ok(())
 }
 
@@ -121,5 +125,22 @@ mod tests {
         assert_eq!(gid_and_mode(&volume.join("new")).0, 0);
         apply_fs_group(&volume, 4242, false).expect("given");
         assert_eq!(gid_and_mode(&volume.join("new")).0, 4242);
+    }
+
+    #[test]
+    fn files_that_refuse_the_group_are_skipped() {
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("skipped: needs root");
+            return;
+        }
+        let dir = tempfile::tempdir().expect("a directory");
+        let snapshots = dir.path().join(".snapshot");
+        fs::create_dir(&snapshots).expect("created");
+        fs::write(dir.path().join("file"), "x").expect("written");
+        rustix::mount::mount("tmpfs", &snapshots, "tmpfs", rustix::mount::MountFlags::RDONLY, c"").expect("mounted");
+        let result = apply_fs_group(dir.path(), 4242, false);
+        let groups = ["", "file", ".snapshot"].map(|name| fs::metadata(dir.path().join(name)).expect("metadata").gid());
+        crate::volumes::tree::remove(&snapshots).expect("removed");
+        assert_eq!((result.ok(), groups), (Some(()), [4242, 4242, 0]));
     }
 }

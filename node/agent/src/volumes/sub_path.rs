@@ -24,7 +24,7 @@ pub(super) fn bind_dir(pod_dir: &Path) -> PathBuf {
 pub(crate) fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root = openat(CWD, volume, flags | OFlags::DIRECTORY, Mode::empty())?;
-    match open_beneath(&root, path) {
+    match open_resolved(&root, path) {
         Err(Errno::NOENT) => {}
         result => return Ok(result?),
     }
@@ -38,9 +38,23 @@ pub(crate) fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
             Err(error) => return Err(error.into()),
         }
         prefix = format!("{prefix}/{part}");
-        dir = open_beneath(&root, &prefix)?;
+        dir = open_resolved(&root, &prefix)?;
     }
     Ok(dir)
+}
+
+/// Opens a path below `root`. As upstream, a symlink may be absolute if it leads into the volume on the node, as
+/// `var/run` does in a hostPath volume of `/`.
+fn open_resolved(root: &OwnedFd, path: &str) -> Result<OwnedFd, Errno> {
+    match open_beneath(root, path) {
+        Err(Errno::XDEV) => {}
+        result => return result,
+    }
+    let errno = |error: io::Error| Errno::from_io_error(&error).unwrap_or(Errno::XDEV);
+    let volume = path_of(root).map_err(errno)?;
+    let resolved = fs::canonicalize(volume.join(path)).map_err(errno)?;
+    // The links may have changed since, so the result is opened with the same restriction.
+    open_beneath(root, Path::new(".").join(resolved.strip_prefix(&volume).map_err(|_| Errno::XDEV)?))
 }
 
 /// Reads a small text file from a volume; `None` if it does not exist. Rejects anything but a regular file, so that a
@@ -106,10 +120,11 @@ mod tests {
         fs::create_dir_all(&outside).expect("created");
         fs::write(volume.join("in/file"), "x").expect("written");
         symlink("in", volume.join("good")).expect("created");
+        symlink(volume.join("in"), volume.join("within")).expect("created");
         symlink("../outside", volume.join("up")).expect("created");
         symlink(&outside, volume.join("absolute")).expect("created");
         symlink("in/../../outside", volume.join("roundabout")).expect("created");
-        for path in ["in", "in/file", "good/file", "new/deep", "good/new", ""] {
+        for path in ["in", "in/file", "good/file", "new/deep", "good/new", "within/file", "within/other/deep", ""] {
             let resolved = open(&volume, if path.is_empty() { "." } else { path }).and_then(|file| path_of(&file));
             assert!(resolved.expect(path).starts_with(&volume), "{path}");
         }

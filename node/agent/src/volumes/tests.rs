@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,11 +42,21 @@ fn fixture() -> Fixture {
     Fixture { api, volumes, dir }
 }
 
+/// Returns a pod whose main container has `mounts`. Its init container uses every volume.
 fn pod(volumes: Value, mounts: Value) -> Arc<Pod> {
+    let mount = |volume: &Value| json!({"name": volume["name"], "mountPath": "/used"});
+    let init =
+        json!({"name": "init", "volumeMounts": Vec::from_iter(volumes.as_array().into_iter().flatten().map(mount))});
     Arc::new(testing::pod(json!({
         "metadata": {"name": "web", "namespace": "demo", "uid": "u1", "labels": {"app": "web"}},
-        "spec": {"containers": [{"name": "main", "volumeMounts": mounts}], "volumes": volumes},
+        "spec": {"initContainers": [init], "containers": [{"name": "main", "volumeMounts": mounts}], "volumes": volumes},
     })))
+}
+
+fn without_init_containers(pod: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    pod.spec.as_mut().expect("a spec").init_containers = None;
+    pod
 }
 
 fn ips() -> Vec<IpAddr> {
@@ -210,14 +220,15 @@ async fn setup_errors_name_the_volume_and_cause() {
         ),
     ] {
         let mounts = json!([{"name": "v", "mountPath": "/v"}]);
-        let result = bench.volumes.mount(&pod(json!([volume]), mounts), &ips()).await;
+        let used = pod(json!([volume]), mounts);
+        let result = bench.volumes.mount(&used, &ips()).await;
         assert_eq!(result.err().map(|error| error.to_string()).as_deref(), Some(expected));
+        let unused = Arc::new(without_init_containers(&pod(json!([volume]), json!([]))));
+        let pod_volumes = bench.volumes.mount(&unused, &ips()).await.expect("an unused volume is not set up");
+        assert!(!pod_volumes.lacks_volume_of(&unused) && pod_volumes.lacks_volume_of(&used));
     }
     let optional = json!([{"name": "v", "configMap": {"name": "none", "optional": true}}]);
     assert!(bench.volumes.mount(&pod(optional, json!([])), &ips()).await.is_ok());
-    // A claim that no container uses is not mounted.
-    let unused = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "none"}}]);
-    assert!(bench.volumes.mount(&pod(unused, json!([])), &ips()).await.is_ok());
 }
 
 #[tokio::test]
@@ -444,4 +455,79 @@ async fn mounts_carry_read_only_and_propagation_options() {
         ]
     );
     assert!(pod_volumes.mounts(container, &[], &BTreeMap::new(), 0).is_err(), "the image was not pulled");
+}
+
+#[tokio::test]
+async fn a_host_path_without_a_type_is_created_only_for_a_container() {
+    let bench = fixture();
+    let [file, dir] = ["file", "dir"].map(|name| bench.dir.path().join(name));
+    let volumes = json!([{"name": "f", "hostPath": {"path": file}}, {"name": "d", "hostPath": {"path": dir}}]);
+    let pod = pod(volumes, json!([{"name": "f", "mountPath": "/f"}, {"name": "d", "mountPath": "/d"}]));
+    let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+    fs::write(&file, "x").expect("an init container can create the file");
+    mounts(&pod_volumes, &pod);
+    assert!(file.is_file() && dir.is_dir());
+}
+
+#[tokio::test]
+async fn memory_is_sized_by_the_node_and_dev_shm_follows_the_ipc_namespace() {
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("skipped: needs root");
+        return;
+    }
+    let mut bench = fixture();
+    bench.volumes.secrets_in_memory = true;
+    let several = pod(json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]), json!([]));
+    let single = without_init_containers(&several);
+    let mut host_ipc = single.clone();
+    host_ipc.spec.as_mut().expect("a spec").host_ipc = Some(true);
+    for (pod, expected) in [
+        (Arc::new(single), None),
+        (Arc::new(host_ipc), Some("/dev/shm <- /dev/shm")),
+        (Arc::clone(&several), Some("/dev/shm <- shm")),
+        // After a restart of the agent.
+        (several, Some("/dev/shm <- shm")),
+    ] {
+        let pod_volumes = bench.volumes.mount(&pod, &ips()).await.expect("mounted");
+        let shown = mounts(&pod_volumes, &pod);
+        assert_eq!(shown.iter().map(String::as_str).find(|line| line.starts_with("/dev/shm")), expected);
+    }
+    let mebibytes = |mount: &PathBuf| rustix::fs::statvfs(mount).map(|fs| (fs.f_blocks * fs.f_frsize) >> 20);
+    let mounted = tree::mounts_below(&bench.dir.path().join("pods")).expect("mounts");
+    assert_eq!(Vec::from_iter(mounted.iter().map(mebibytes)), [Ok(4096), Ok(64)]);
+}
+
+#[tokio::test]
+async fn fs_group_is_not_applied_again_to_a_volume_in_use() {
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("skipped: needs root");
+        return;
+    }
+    let mut bench = fixture();
+    bench.volumes.has_plugins = true;
+    let disk = bench.dir.path().join("disk");
+    let key = disk.join("key");
+    fs::create_dir(&disk).expect("created");
+    fs::write(&key, "x").expect("written");
+    let claim = json!({"spec": {"volumeName": "pv"}, "status": {"phase": "Bound"}});
+    bench.api.put("persistentvolumeclaims", "demo", "data", claim);
+    let spec = json!({"local": {"path": disk}, "claimRef": {"name": "data", "namespace": "demo", "uid": "uid-data"}});
+    bench.api.put("persistentvolumes", "", "pv", json!({"spec": spec}));
+    let template = pod(json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]), json!([]));
+    let mode_after_mount = async |uid: &str, group: i64| {
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("set");
+        let mut pod = Pod::clone(&template);
+        pod.metadata.uid = Some(uid.to_owned());
+        pod.spec.as_mut().expect("a spec").security_context = serde_json::from_value(json!({"fsGroup": group})).ok();
+        bench.volumes.mount(&Arc::new(pod), &ips()).await.expect("mounted");
+        fs::metadata(&key).expect("metadata").mode() & 0o777
+    };
+    assert_eq!(mode_after_mount("first", 26).await, 0o660);
+    assert_eq!(mode_after_mount("first", 26).await, 0o600, "after a restart of the agent");
+    assert_eq!(mode_after_mount("second", 26).await, 0o600);
+    for uid in ["first", "second"] {
+        bench.volumes.unmount(uid).await.expect("removed");
+    }
+    assert_eq!(mode_after_mount("replacement", 26).await, 0o660);
+    assert_eq!(mode_after_mount("other-group", 27).await, 0o660);
 }

@@ -4,7 +4,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{TIMEOUT, get, kubectl, manifest};
+use corten_e2e::cluster::{TIMEOUT, create_pod, get, kubectl, manifest};
 use corten_testkit::{Sandbox, eventually};
 use serde_json::{Value, json};
 
@@ -206,4 +206,57 @@ fn pod_environment_and_kubelet_endpoints() -> Result<()> {
 
     sandbox.kubectl(["-n", "demo", "attach", "-i", "info", "-c", "echo"]).input("exit 7\n").run()?;
     expect_output(&["get", "pod/info", "-o", "jsonpath={..lastState.terminated.exitCode}"], "7")
+}
+
+#[test]
+fn cgroup_namespace_shared_memory_and_restarting_resize() -> Result<()> {
+    let Some(sandbox) = &Sandbox::new() else { return Ok(()) };
+    sandbox.import("v1")?;
+    sandbox.start()?;
+    kubectl(sandbox, &["create", "namespace", "demo"])?;
+    let container = |name: &str, is_privileged: bool| {
+        json!({
+            "name": name, "image": "localhost/testbox:v1", "securityContext": {"privileged": is_privileged},
+            "command": if is_privileged { json!(["/testbox", "sleep"]) } else { json!(["/testbox", "serve"]) },
+            "resources": {"requests": {"cpu": "10m"}, "limits": {"cpu": if is_privileged { "50m" } else { "500m" }}},
+            "resizePolicy": [{"resourceName": "cpu", "restartPolicy": "RestartContainer"}],
+        })
+    };
+    let containers = [container("plain", false), container("privileged", true)];
+    create_pod(sandbox, "own", &json!({"containers": containers, "terminationGracePeriodSeconds": 1}))?;
+    let spec =
+        json!({"containers": [container("plain", false)], "hostUsers": false, "automountServiceAccountToken": false});
+    create_pod(sandbox, "mapped", &spec)?;
+    kubectl(sandbox, &["wait", "--for=condition=Ready", "pod/own", "pod/mapped", "--timeout=30s"])?;
+    let inside =
+        |name: &str, args: &[&str]| kubectl(sandbox, &[&["exec", "own", "-c", name, "--", "/testbox"], args].concat());
+    for (name, sees_the_node) in [("plain", false), ("privileged", true)] {
+        let cgroups = inside(name, &["cat", "/proc/1/cgroup"])?;
+        ensure!(cgroups.contains("/pods/burstable/pod") == sees_the_node, "{name}: {cgroups}");
+    }
+    inside("privileged", &["write", "/dev/shm/segment", "shared"])?;
+
+    let change = r#"{"spec":{"containers":[{"name":"plain","resources":{"limits":{"cpu":"100m"}}}]}}"#;
+    kubectl(sandbox, &["patch", "pod", "own", "--subresource=resize", "-p", change])?;
+    eventually("the container restarts and the resize ends", TIMEOUT, || {
+        let status = &get(sandbox, &["pod/own"])?["status"];
+        let plain = &status["containerStatuses"][0];
+        ensure!(plain["restartCount"] == 1 && plain["resources"]["limits"]["cpu"] == "100m", "{status}");
+        ensure!(!status["conditions"].to_string().contains("PodResize"), "{status}");
+        Ok(())
+    })?;
+    let events = kubectl(sandbox, &["get", "events"])?;
+    ensure!(!events.contains("ResizeError"), "{events}");
+    ensure!(inside("plain", &["cat", "/dev/shm/segment"])?.trim() == "shared");
+
+    let metrics = kubectl(sandbox, &["get", "--raw", "/api/v1/nodes/node-1/proxy/metrics"])?;
+    for expected in [
+        "kubelet_started_pods_total 2",
+        "kubelet_started_user_namespaced_pods_total 1",
+        r#"kubelet_started_containers_total{container_type="container"} 4"#,
+        r#"kubelet_terminated_containers_total{container_type="container",exit_code="0",reason="Completed"} 1"#,
+    ] {
+        ensure!(metrics.lines().any(|line| line == expected), "{expected} is not in {metrics}");
+    }
+    Ok(())
 }

@@ -10,6 +10,7 @@ use crate::api_pod::{ContainerKind, container_named, containers};
 use crate::files;
 use crate::pods::adopt::adopt_missed;
 use crate::pods::model::{Sandbox, restarts_all};
+use crate::pods::status::reason_of;
 use crate::pods::termination;
 use crate::ports::{Exit, PodState, PortError};
 
@@ -28,7 +29,11 @@ impl Worker {
         let name = name.clone();
         tracing::debug!(container = name, code = exit.code, "container exited");
         let listed = container_named(&self.pod, &name);
-        let outdated = listed.as_ref().is_some_and(|(_, container)| slot.restart_reason(container).is_some());
+        if let Some((kind, _)) = &listed {
+            self.shared.lookup.metrics().count_exit(*kind, exit.code, reason_of(&exit));
+        }
+        let outdated =
+            listed.as_ref().is_some_and(|(_, container)| slot.restart_reason(&self.pod, container).is_some());
         let restart_all = listed.as_ref().is_some_and(|(_, container)| restarts_all(container, exit.code));
         let is_ephemeral = listed.is_some_and(|(kind, _)| kind == ContainerKind::Ephemeral);
         // A container that exits with 0 on its stop signal has not finished.

@@ -4,21 +4,26 @@ use std::sync::Arc;
 
 use super::super::images::next_delay;
 use super::super::model::final_phase;
-use super::super::resize::{self, is_same, summary};
+use super::super::resize::{self, summary};
 use super::Worker;
 use crate::api_pod::containers;
+use crate::cgroup_settings;
 use crate::ports::Resources;
-use crate::{cgroup_settings, resources};
 
 impl Worker {
     /// Allocates the desired resources, if the node has them.
     pub(super) fn admit_resize(&mut self) {
         let over = self.observed.stop.is_some() || final_phase(&self.pod, &self.observed).is_some();
         if Arc::ptr_eq(&self.desired, &self.pod) || over {
-            self.observed.resize.pending = None;
+            if self.observed.resize.pending.take().is_some() {
+                // Other resizes may have been waiting behind this one.
+                self.shared.allocations.withdraw(&self.uid);
+                self.shared.resources_freed.send_replace(());
+            }
             return;
         }
         let result = if [&self.pod, &self.desired].into_iter().any(|pod| self.shared.cpus.uses_exclusive_cpus(pod)) {
+            self.shared.allocations.withdraw(&self.uid);
             Err(("Infeasible", "cannot resize a running pod that has exclusive CPUs".to_owned()))
         } else {
             self.shared.allocations.allocate(&self.desired, self.shared.desired_pods(), &self.shared.node.allocatable)
@@ -40,6 +45,8 @@ impl Worker {
                     let message = format!("Pod resize {reason}: {}", summary(&self.desired, Some(why)));
                     let event = if *reason == "Deferred" { "ResizeDeferred" } else { "ResizeInfeasible" };
                     self.events.warning(None, event, message);
+                    // Other resizes may have been waiting behind an earlier request of this pod.
+                    self.shared.resources_freed.send_replace(());
                 }
                 self.observed.resize.pending = Some(pending);
             }
@@ -59,26 +66,20 @@ impl Worker {
     }
 
     async fn try_resize(&mut self) -> Result<(), String> {
-        let after = resources::pod(&self.pod);
-        let before = self.observed.limits.as_ref().unwrap_or(&after);
         // A container's limit must never exceed the pod's.
-        self.update(None, larger(before, &after)).await?;
-        let spec = self.pod.spec.clone().unwrap_or_default();
-        for (_, container) in containers(&spec) {
-            let Some(slot) = self.observed.slots.get(&container.name).filter(|slot| slot.is_running()) else {
-                continue;
-            };
-            let same = is_same(slot.resources.as_ref(), container.resources.as_ref());
-            if same || slot.restart_reason(&container).is_some() {
-                continue;
-            }
+        self.update(None, resize::transitional_pod_limits(&self.pod, &self.observed)).await?;
+        let pod = Arc::clone(&self.pod);
+        for (_, container) in pod.spec.iter().flat_map(containers) {
+            let slot = self.observed.slots.get(&container.name);
+            let Some(slot) = slot.filter(|slot| resize::resizes_in_place(&pod, &container, slot)) else { continue };
             let id = slot.newest.as_ref().map(|newest| newest.id.clone());
-            let limits = cgroup_settings::container_with_qos(&self.pod, &container, &self.shared.node);
+            let limits = cgroup_settings::container_with_qos(&pod, &container, &self.shared.node);
             self.update(id.as_deref(), limits).await?;
             if let Some(slot) = self.observed.slots.get_mut(&container.name) {
-                slot.resources = container.resources.clone();
+                slot.record_resources(&pod, &container);
             }
         }
+        let after = resize::next_pod_limits(&pod, &self.observed);
         let qos = self.shared.node.memory_qos;
         self.update(None, crate::memory_qos::apply_to_pod(qos, after.clone(), &self.pod)).await?;
         self.observed.limits = Some(after);
@@ -96,15 +97,5 @@ impl Worker {
             let message = format!("Pod resize completed: {}", summary(&self.pod, None));
             self.events.normal(None, "ResizeCompleted", message);
         }
-    }
-}
-
-/// Returns the larger of each limit; no limit counts as the largest.
-fn larger(one: &Resources, other: &Resources) -> Resources {
-    Resources {
-        cpu_shares: one.cpu_shares.max(other.cpu_shares),
-        cpu_quota: one.cpu_quota.zip(other.cpu_quota).map(|(one, other)| one.max(other)),
-        memory_limit: one.memory_limit.zip(other.memory_limit).map(|(one, other)| one.max(other)),
-        ..other.clone()
     }
 }

@@ -43,7 +43,14 @@ impl Worker {
         if !self.allocate().await {
             return;
         }
-        match self.try_sandbox().await {
+        let is_adopted = self.observed.any_running();
+        let result = self.try_sandbox().await;
+        // Upstream does not attempt a sandbox until the volumes are ready.
+        if !is_adopted && !matches!(result, Err((VolumeError::REASON, ..))) {
+            let has_user_namespace = self.pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false));
+            self.shared.lookup.metrics().count_pod_start(has_user_namespace, result.is_err());
+        }
+        match result {
             Ok(()) => {
                 self.observed.sandbox = Sandbox::Ready;
                 self.observed.limits.get_or_insert_with(|| resources::pod(&self.pod));
@@ -216,7 +223,15 @@ impl Worker {
         let random = &self.shared.config.random;
         let id: String =
             [random.bytes16(), random.bytes16()].concat().iter().map(|byte| format!("{byte:02x}")).collect();
-        let Err(PortError { reason, message }) = self.try_start(&container, id.clone()).await else { return };
+        let result = self.try_start(&container, id.clone()).await;
+        if let Some((kind, _)) = container_named(&self.pod, name) {
+            let metrics = self.shared.lookup.metrics();
+            metrics.count_container_start(kind, result.as_ref().err().map(|error| error.reason));
+            if result.as_ref().is_err_and(|error| error.reason == START_ERROR) {
+                metrics.count_exit(kind, START_ERROR_CODE, START_ERROR);
+            }
+        }
+        let Err(PortError { reason, message }) = result else { return };
         let now = self.now();
         self.events.warning(Some(name), "Failed", format!("Error: {message}"));
         if reason == START_ERROR {
@@ -321,7 +336,7 @@ impl Worker {
         slot.force_restart = false;
         slot.stale = false;
         slot.reference = container.image.clone();
-        slot.resources = container.resources.clone();
+        slot.record_resources(&self.pod, container);
         slot.previous_termination = std::mem::take(&mut slot.termination);
         // The next attempt checks the image again.
         slot.image = ImageState::Unknown;
@@ -374,7 +389,9 @@ impl Worker {
         if let Some(signal) = signals::of_container(container) {
             return signal;
         }
-        let reference = container.image.as_deref().unwrap_or_default();
+        // The spec may already name the image that replaces this one.
+        let running = self.observed.slots.get(&container.name).and_then(|slot| slot.reference.as_deref());
+        let reference = running.or(container.image.as_deref()).unwrap_or_default();
         let image = self.shared.config.images.find(reference).await.ok().flatten();
         image.unwrap_or_default().signal()
     }

@@ -37,6 +37,11 @@ impl Worker {
         let ephemeral = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.ephemeral_containers.clone());
         if self.sources.is_some() && ephemeral(&before) != ephemeral(&self.pod) {
             self.watch_sources();
+            let is_incomplete = self.volumes.take_if(|volumes| volumes.lacks_volume_of(&self.pod)).is_some();
+            if is_incomplete && self.observed.sandbox == Sandbox::Ready {
+                // Setting up a sandbox again changes only what is missing.
+                self.observed.sandbox = Sandbox::Failed { until: self.now() };
+            }
         }
         self.handle_deletion();
         self.admit_resize();

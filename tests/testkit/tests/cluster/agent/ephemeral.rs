@@ -46,3 +46,18 @@ async fn ephemeral_container_joins_its_target_and_is_not_restarted() -> Result<(
     assert_eq!(ends, ["signal web/c 15", "signal web/e 15"]);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn unused_volume_is_set_up_once_an_ephemeral_container_mounts_it() -> Result<()> {
+    let (cluster, machine) = one_machine().await?;
+    let mut spec = running("serve");
+    spec["volumes"] = json!([{"name": "v", "emptyDir": {}}, {"name": "none", "secret": {"secretName": "none"}}]);
+    create(&cluster, spec).await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    let mounts = json!([{"name": "v", "mountPath": "/v"}]);
+    debug(&cluster, json!({"name": "d", "image": "web:1", "command": ["serve"], "volumeMounts": mounts})).await?;
+    reach_state(&cluster, "d", "running").await?;
+    wait_for_pod(&cluster, "Running c=running+/0").await?;
+    assert_eq!(journal(&machine), ["create web", "start web/c 0", "start web/d 0"]);
+    Ok(())
+}

@@ -100,7 +100,8 @@ async fn restart_rule_restarts_all_containers() -> Result<()> {
     wait_for_pod(&cluster, "Running a=Completed(0)+/0 b=running+/0 c=running+/0").await?;
     machine.runtime.exit_container("web", "c", 88)?;
     wait_for_pod(&cluster, "Running a=Completed(0)+/1 b=running+/1 c=running+/1").await?;
-    let steps = ["signal web/b 15", "start web/a 1", "start web/b 1", "start web/c 1"];
+    // There is no grace period, so the slow container is killed.
+    let steps = ["signal web/b 15", "kill web/b", "start web/a 1", "start web/b 1", "start web/c 1"];
     assert_eq!(journal(&machine)[4..], steps);
     machine.runtime.exit_container("web", "c", 1)?;
     machine.runtime.exit_container("web", "b", 0)?;
