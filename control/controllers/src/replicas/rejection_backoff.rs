@@ -35,8 +35,27 @@ pub(super) fn remaining_delays(set: &ObjectMeta, replicas: usize, pods: &[Arc<Po
 fn was_rejected(pod: &Pod) -> bool {
     let has_run = |container: &ContainerStatus| {
         let state = container.state.as_ref();
-        container.restart_count > 0 || state.is_some_and(|state| state.running.is_some() || state.terminated.is_some())
+        // The node reports this reason for a container that never started.
+        let exit = state.and_then(|state| state.terminated.as_ref());
+        let has_exited = exit.is_some_and(|exit| exit.reason.as_deref() != Some("ContainerStatusUnknown"));
+        container.restart_count > 0 || has_exited || state.is_some_and(|state| state.running.is_some())
     };
     let statuses = pod.status.iter().flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
     phase(pod) == "Failed" && !statuses.flatten().flatten().any(has_run)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_that_was_evicted_before_its_start_counts_as_rejected() {
+        for (reason, expected) in [("ContainerStatusUnknown", true), ("Error", false)] {
+            let container = json!({"state": {"terminated": {"exitCode": 137, "reason": reason}}});
+            let pod = json!({"metadata": {}, "status": {"phase": "Failed", "containerStatuses": [container]}});
+            assert_eq!(was_rejected(&serde_json::from_value(pod).unwrap()), expected);
+        }
+    }
 }
