@@ -333,13 +333,18 @@ impl ServiceCache {
         self.slices.get(service).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// The endpoints of a Service that have one family, each with the ports of its slice.
+    /// The slices of a Service whose endpoints get its traffic.
+    pub(crate) fn proxied_slices(&self, service: &Key) -> impl Iterator<Item = &Slice> {
+        self.slices(service).filter(|slice| !slice.is_headless)
+    }
+
+    /// The proxied endpoints of a Service that have one family, each with the ports of its slice.
     ///
     /// The `kubernetes` Service is always IPv4, so a server whose node IP is not has its gateway address here.
     pub(crate) fn endpoints(&self, service: &Key, family: IpFamily) -> Vec<(Cow<'_, Endpoint>, &[Port])> {
         let is_api = !self.gateways.is_empty() && *service == api_service();
         let mut found = Vec::new();
-        for slice in self.slices(service) {
+        for slice in self.proxied_slices(service) {
             for endpoint in &slice.endpoints {
                 let endpoint = match self.gateways.get(&endpoint.address).filter(|_| is_api) {
                     Some(gateway) => Cow::Owned(Endpoint { address: *gateway, ..endpoint.clone() }),

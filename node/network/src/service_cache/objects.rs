@@ -17,8 +17,10 @@ use crate::{IpFamily, Range};
 
 /// Label that assigns a Service to another service proxy.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
-/// Label that excludes a Service from proxying, even if it has a cluster IP.
+/// Label that excludes an EndpointSlice from proxying, even if its Service has a cluster IP.
 const HEADLESS: &str = "service.kubernetes.io/headless";
+/// Annotation of a Service that applies if it has no `loadBalancerSourceRanges`.
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// Default timeout of `ClientIP` session affinity.
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 
@@ -36,7 +38,7 @@ pub(crate) struct Service {
     pub(crate) balancer_ips: Vec<IpAddr>,
     /// The one of `balancer_ips` that is from the built-in controller's pool, and that a node must announce.
     pub(crate) pool_address: Option<Ipv4Addr>,
-    /// `loadBalancerSourceRanges`; `None` if there are none.
+    /// The source ranges of its load balancer; `None` if there are none.
     clients: Option<Vec<Range>>,
     pub(crate) ports: Vec<Port>,
     /// The cluster IP forwards all other ports too.
@@ -52,7 +54,7 @@ pub(crate) struct Service {
     pub(crate) health_port: Option<u16>,
     /// `publishNotReadyAddresses`: DNS records include endpoints that are not ready.
     pub(crate) publish_not_ready: bool,
-    /// Labelled as headless, or as handled by another service proxy.
+    /// Labelled as handled by another service proxy.
     pub(crate) foreign: bool,
     /// Its names and addresses on networks.
     pub(crate) networks: Members,
@@ -114,6 +116,8 @@ pub(crate) struct Port {
 pub(crate) struct Slice {
     pub(crate) ports: Vec<Port>,
     pub(crate) endpoints: Vec<Endpoint>,
+    /// Whether only DNS uses it.
+    pub(crate) is_headless: bool,
 }
 
 /// An endpoint.
@@ -151,7 +155,11 @@ fn parse_external_ips<'a>(ips: impl Iterator<Item = &'a String>) -> Vec<IpAddr> 
 }
 
 /// Parses the source ranges, dropping those contained in another. `None` if there are none.
-fn parse_source_ranges(ranges: &[String]) -> Option<Vec<Range>> {
+fn parse_source_ranges(field: &[String], annotation: &str) -> Option<Vec<Range>> {
+    let mut ranges = Vec::from_iter(field.iter().map(String::as_str));
+    if ranges.is_empty() && !annotation.trim().is_empty() {
+        ranges.extend(annotation.split(','));
+    }
     let mut all: Vec<Range> = ranges.iter().filter_map(|range| parse_range(range.trim())).collect();
     all.sort_by_key(|(_, length)| *length);
     let mut widest: Vec<Range> = Vec::new();
@@ -185,7 +193,10 @@ impl Service {
             external_ips: parse_external_ips(spec.external_ips.iter().flatten()),
             pool_address: pool_address(service, &balancer_ips),
             balancer_ips,
-            clients: spec.load_balancer_source_ranges.as_deref().and_then(parse_source_ranges),
+            clients: parse_source_ranges(
+                spec.load_balancer_source_ranges.as_deref().unwrap_or_default(),
+                annotation(SOURCE_RANGES).unwrap_or_default(),
+            ),
             ports: spec.ports.iter().flatten().filter_map(Port::from_api).collect(),
             all_ports: annotation(ALL_PORTS_ANNOTATION) == Some("true"),
             affinity: affinity.and_then(|seconds| u32::try_from(seconds).ok()),
@@ -193,11 +204,7 @@ impl Service {
             external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
             health_port: spec.health_check_node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0),
             publish_not_ready: spec.publish_not_ready_addresses == Some(true),
-            foreign: service
-                .metadata
-                .labels
-                .as_ref()
-                .is_some_and(|labels| labels.contains_key(PROXY_NAME) || labels.contains_key(HEADLESS)),
+            foreign: service.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(PROXY_NAME)),
             networks: annotation(networks::ANNOTATION).and_then(|text| networks::parse(text).ok()).unwrap_or_default(),
             shared: Vec::new(),
             replaced_pods: annotation(REPLACED_PODS_ANNOTATION)
@@ -256,11 +263,11 @@ impl Slice {
                 node_port: None,
             })
         });
-        let names_pods =
-            slice.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(COMPOSE_PROJECT_LABEL));
+        let has_label = |key: &str| slice.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(key));
+        let names_pods = has_label(COMPOSE_PROJECT_LABEL);
         let endpoints =
             slice.endpoints.iter().flatten().filter_map(|endpoint| Endpoint::from_api(endpoint, names_pods));
-        Self { ports: ports.collect(), endpoints: endpoints.collect() }
+        Self { ports: ports.collect(), endpoints: endpoints.collect(), is_headless: has_label(HEADLESS) }
     }
 }
 
@@ -279,7 +286,7 @@ impl Endpoint {
             pod: endpoint.target_ref.as_ref().filter(|_| names_pod).and_then(|pod| Some(pod.name.as_deref()?.into())),
             node: endpoint.node_name.clone(),
             ready,
-            last_resort: is(|c| c.serving).unwrap_or(ready) && is(|c| c.terminating).unwrap_or(false),
+            last_resort: is(|c| c.serving).unwrap_or(true) && is(|c| c.terminating).unwrap_or(false),
             is_unreachable: false,
             for_nodes: for_nodes.map(|node| node.name.clone()).collect(),
             for_zones: for_zones.map(|zone| zone.name.clone()).collect(),

@@ -330,10 +330,36 @@ fn some_services_have_no_rules() {
         check(&[service(spec), ready.clone()], expect![[""]]);
     }
     let mut foreign = service(json!({ "clusterIP": "10.43.0.5", "ports": port(80) }));
-    for label in ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"] {
-        foreign["metadata"]["labels"] = json!({ label: "x" });
-        check(&[foreign.clone(), ready.clone()], expect![[""]]);
+    foreign["metadata"]["labels"] = json!({ "service.kubernetes.io/service-proxy-name": "x" });
+    check(&[foreign, ready], expect![[""]]);
+}
+
+#[test]
+fn the_headless_label_excludes_a_slice_and_not_a_service() {
+    let mut service = service(json!({ "clusterIP": "10.43.0.5", "ports": [{ "name": "http", "port": 80 }] }));
+    let mut excluded = slice("web-2", &["10.42.0.8 here ready"]);
+    for object in [&mut service, &mut excluded] {
+        object["metadata"]["labels"]["service.kubernetes.io/headless"] = json!("");
     }
+    let tables = plan(&[service, slice("web-1", &["10.42.0.7 here ready"]), excluded]);
+    assert_eq!(tables.to_string(), tables_with_endpoints(&["10.42.0.7 here ready"]).to_string());
+}
+
+#[test]
+fn the_source_ranges_annotation_applies_without_the_field() {
+    let tables = |field: &[&str], annotation: &str| {
+        let mut service = service(json!({ "type": "LoadBalancer", "clusterIP": "10.43.0.5",
+            "ports": [{ "name": "http", "port": 80 }], "loadBalancerSourceRanges": field }));
+        service["metadata"]["annotations"] =
+            json!({ "service.beta.kubernetes.io/load-balancer-source-ranges": annotation });
+        service["status"] = json!({ "loadBalancer": { "ingress": [{ "ip": "192.0.2.1" }] } });
+        plan(&[service, slice("web-1", &["10.42.0.7 here ready"])]).to_string()
+    };
+    let ranges = ["10.0.0.0/8", "203.0.113.0/24"];
+    assert_eq!(tables(&[], " 10.0.0.0/8, 203.0.113.0/24"), tables(&ranges, ""));
+    assert_eq!(tables(&ranges, "0.0.0.0/0"), tables(&ranges, ""));
+    assert_eq!(tables(&[], "invalid"), tables(&["fd00::/8"], ""), "no client is allowed");
+    assert!(tables(&ranges, "").contains("guarded") && !tables(&[], " ").contains("guarded"));
 }
 
 /// Returns the tables of one Service with these endpoints.

@@ -56,7 +56,8 @@ fn plan(cache: &ServiceCache, key: &Key, node: &str) -> Option<(Ipv4Addr, Candid
     let service = cache.get(key).filter(|service| !service.foreign)?;
     let (address, nodes) = (service.pool_address?, cache.balancer_nodes());
     let with_endpoint = |has_state: fn(&Endpoint) -> bool| -> BTreeSet<&String> {
-        let endpoints = cache.slices(key).flat_map(|slice| &slice.endpoints).filter(|endpoint| has_state(endpoint));
+        let endpoints =
+            cache.proxied_slices(key).flat_map(|slice| &slice.endpoints).filter(|endpoint| has_state(endpoint));
         endpoints.filter_map(|endpoint| endpoint.node.as_ref()).filter(|name| nodes.contains_key(*name)).collect()
     };
     let mut candidates = if service.external_local { with_endpoint(|e| e.ready) } else { nodes.keys().collect() };
