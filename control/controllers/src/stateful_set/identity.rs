@@ -98,8 +98,8 @@ pub(super) fn claim_prefixes(set: &StatefulSet) -> Vec<String> {
     set.spec.iter().flat_map(templates).map(|template| format!("{namespace}/{}-{name}", template.name_any())).collect()
 }
 
-/// Builds the PVCs of an ordinal, without owners: volumes outlive pods and sets unless the retention policy says
-/// otherwise.
+/// Builds the PVCs of an ordinal, with only their templates' owners: volumes outlive pods and sets unless the retention
+/// policy says otherwise.
 pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<PersistentVolumeClaim> {
     let Some(spec) = &set.spec else { return Vec::new() };
     let claim = |template: &PersistentVolumeClaim| {
@@ -112,6 +112,7 @@ pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<PersistentVolumeCla
                 labels: Some(labels),
                 annotations: template.metadata.annotations.clone(),
                 finalizers: template.metadata.finalizers.clone(),
+                owner_references: template.metadata.owner_references.clone(),
                 ..ObjectMeta::default()
             },
             spec: template.spec.clone(),

@@ -77,8 +77,8 @@ pub(crate) async fn run(cx: Context) {
     });
     let (queue, set_cache) = (cx.queue.clone(), caches.sets.clone());
     caches.claims.on_change(move |old, new| {
-        // Pods may have been waiting for this claim to be deleted.
-        if let (Some(claim), None) = (old, new) {
+        // Pods may have been waiting for this claim to be deleted, or to lose the deleted pod among its owners.
+        if let Some(claim) = old.filter(|old| new.is_none_or(|new| new.owner_references() != old.owner_references())) {
             let sets =
                 claim_prefix(claim).into_iter().flat_map(|it| set_cache.indexed_keys(&SETS_BY_CLAIM_PREFIX, &it));
             sets.for_each(|set| queue.add(set));
@@ -217,13 +217,13 @@ async fn create_claims(
             Ok(None) => {}
             Ok(Some(created)) => {
                 cx.record(&created);
-                let message = format!("create Claim {} Pod {pod} in StatefulSet {name} success", created.name_any());
+                let message = format!("Create Claim {} Pod {pod} in StatefulSet {name} success", created.name_any());
                 cx.normal(set, "SuccessfulCreate", message);
             }
             Err(error) if is_namespace_terminating(&error) => drop(blocked.insert(pod)),
             Err(error) => {
                 let (error, claim) = (Error::from(error), claim.name_any());
-                let message = format!("create Claim {claim} for Pod {pod} in StatefulSet {name} failed error: {error}");
+                let message = format!("Create Claim {claim} for Pod {pod} in StatefulSet {name} failed error: {error}");
                 cx.warning(set, "FailedCreate", message);
                 blocked.insert(pod);
                 failure = Some(error);
@@ -246,13 +246,13 @@ async fn create_pods(cx: &Context, set: &StatefulSet, pods: Vec<Pod>) -> Result<
             match result {
                 Ok(pod) => {
                     cx.record(&pod);
-                    let message = format!("create Pod {} in StatefulSet {name} successful", pod.name_any());
+                    let message = format!("Create Pod {} in StatefulSet {name} successful", pod.name_any());
                     cx.normal(set, "SuccessfulCreate", message);
                 }
                 Err(error) if is_namespace_terminating(&error) => return Ok(()),
                 Err(error) => {
                     let (error, pod) = (Error::from(error), pod.name_any());
-                    let message = format!("create Pod {pod} in StatefulSet {name} failed error: {error}");
+                    let message = format!("Create Pod {pod} in StatefulSet {name} failed error: {error}");
                     cx.warning(set, "FailedCreate", message);
                     failure = Some(error);
                 }
@@ -285,12 +285,12 @@ async fn delete_pods(cx: &Context, set: &StatefulSet, pods: Vec<(Arc<Pod>, Delet
             Ok(None) => {}
             Ok(Some(terminating)) => {
                 terminating.iter().for_each(|pod| cx.record(pod));
-                let message = format!("delete Pod {name} in StatefulSet {set_name} successful");
+                let message = format!("Delete Pod {name} in StatefulSet {set_name} successful");
                 cx.normal(set, "SuccessfulDelete", message);
             }
             Err(error) => {
                 let error = Error::from(error);
-                let message = format!("delete Pod {name} in StatefulSet {set_name} failed error: {error}");
+                let message = format!("Delete Pod {name} in StatefulSet {set_name} failed error: {error}");
                 cx.warning(set, "FailedDelete", message);
                 return Err(error);
             }

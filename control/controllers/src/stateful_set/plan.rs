@@ -195,10 +195,10 @@ impl Planner<'_> {
     }
 
     fn create_missing_claims(&mut self, ordinal: i32, pod: &str) {
-        let owners = RetentionPolicy::from_set(self.view.set).initial_owners(self.view.set);
+        let policy = RetentionPolicy::from_set(self.view.set);
         for mut claim in identity::claims(self.view.set, ordinal) {
             if !self.view.claims.contains_key(&claim.name_any()) {
-                claim.metadata.owner_references.clone_from(&owners);
+                policy.add_initial_owner(self.view.set, &mut claim);
                 self.plan.claims.push((pod.to_owned(), claim));
             }
         }
@@ -287,15 +287,22 @@ impl Planner<'_> {
         let missing =
             (self.start..self.end).filter(|ordinal| !live_pod(ordinal).is_some_and(|pod| self.is_available(pod)));
         let mut budget = max_unavailable - i32::try_from(missing.count()).unwrap_or(i32::MAX);
+        let is_being_replaced = |ordinal: &i32| {
+            live_pod(ordinal)
+                .is_none_or(|pod| revision_of(pod) == Some(&self.view.update.name) && !self.is_available(pod))
+        };
+        let replacing = (self.start..self.end).filter(is_being_replaced).count();
+        let limit = usize::try_from(max_unavailable).unwrap_or(0).saturating_sub(replacing);
         let mut outdated = Vec::new();
         for ordinal in (self.start.saturating_add(partition)..self.end).rev() {
             let Some(pod) = live_pod(&ordinal) else { continue };
             if revision_of(pod) == Some(&self.view.update.name) {
                 continue;
             }
-            // Deleting an unavailable pod does not count against the limit.
+            // Deleting an unavailable pod costs no availability. It still waits for its turn, because the pods of a
+            // cluster may all be unready only while one of them is being replaced.
             let available = self.is_available(pod);
-            if !available || budget > 0 {
+            if outdated.len() < limit && (!available || budget > 0) {
                 budget -= i32::from(available);
                 outdated.push((ordinal, pod));
             }

@@ -35,9 +35,11 @@ impl RetentionPolicy {
         self.delete_with_set.then(|| owners::reference(set))
     }
 
-    /// Returns the owner references of a new PVC.
-    pub(super) fn initial_owners(self, set: &StatefulSet) -> Option<Vec<OwnerReference>> {
-        self.owner(set, None, false).map(|owner| vec![owner])
+    /// Adds the owner of a new PVC, unless its template names a controller.
+    pub(super) fn add_initial_owner(self, set: &StatefulSet, claim: &mut PersistentVolumeClaim) {
+        if let Some(owner) = self.owner(set, None, false).filter(|_| owners::controller(&claim.metadata).is_none()) {
+            claim.metadata.owner_references.get_or_insert_default().push(owner);
+        }
     }
 
     /// Returns a strategic merge patch that corrects the PVC's owner references, if needed.
@@ -64,8 +66,14 @@ impl RetentionPolicy {
             .filter(|reference| desired.as_ref().is_none_or(|desired| desired.uid != reference.uid))
             .map(|reference| json!({"$patch": "delete", "uid": reference.uid}))
             .collect();
-        changes.extend(desired.filter(|desired| !has(desired)).map(|desired| json!(desired)));
-        let metadata = json!({"uid": claim.metadata.uid, "ownerReferences": changes});
+        changes.extend(desired.iter().filter(|desired| !has(desired)).map(|desired| json!(desired)));
+        // Without an order, a strategic merge would put the new owner first.
+        let order = all.iter().filter(|reference| !is_ours(reference)).chain(&desired);
+        let order = Vec::from_iter(order.map(|reference| json!({"uid": reference.uid})));
+        let mut metadata = json!({"uid": claim.metadata.uid, "ownerReferences": changes});
+        if !order.is_empty() {
+            metadata["$setElementOrder/ownerReferences"] = order.into();
+        }
         (!changes.is_empty()).then(|| json!({"metadata": metadata}))
     }
 }

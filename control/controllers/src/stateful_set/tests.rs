@@ -239,8 +239,9 @@ fn stuck_pods_do_not_block_a_rollback() {
         // An unready pod of the last completed rollout is waited for, because it may hold state.
         show(&ordered, "old", "0old 1old- 2old"),
         show(&on_delete, "new", "0new 1new 2bad-"),
-        // In a parallel set, unavailable pods are updated without counting against the limit.
+        // In a parallel set, unavailable pods are updated first, but not all at once.
         show(&parallel, "old", "0old- 1old- 2old"),
+        show(&parallel, "old", "0old- 1old- 2new-"),
     ];
     expect_test::expect![[r#"
         delete db-2 Outdated; 3/2/2 ready/available, 2 new, 2 updated
@@ -248,7 +249,8 @@ fn stuck_pods_do_not_block_a_rollback() {
         delete db-0 Outdated; 1/0/0 ready/available, 1 bad, 0 updated
         3/2/2 ready/available, 3 old, 0 updated
         3/2/2 ready/available, 2 new, 2 updated
-        delete db-1 Outdated; delete db-0 Outdated; 3/1/1 ready/available, 3 old, 0 updated"#]]
+        delete db-1 Outdated; 3/1/1 ready/available, 3 old, 0 updated
+        3/0/0 ready/available, 2 old, 1 updated"#]]
     .assert_eq(&lines.join("\n"));
 }
 
@@ -348,6 +350,18 @@ fn claim_owners_follow_the_retention_policy() {
         Delete/Delete, db-1's of uid-1: d-db-0 +set
         Delete/Delete, db-1's of b: d-db-0 +set"#]]
     .assert_eq(&lines.join("\n"));
+}
+
+#[test]
+fn a_claim_keeps_the_owners_of_its_template() {
+    for (is_controller, expected) in [(true, &["operator"][..]), (false, &["operator", "set"])] {
+        let owner =
+            json!({"apiVersion": "a/v1", "kind": "A", "name": "a", "uid": "operator", "controller": is_controller});
+        let set = set(json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"},
+            "volumeClaimTemplates": [{"metadata": {"name": "d", "ownerReferences": [owner]}, "spec": {}}]}));
+        let plan = planned(&view(&set, "new", vec![]));
+        assert_eq!(Vec::from_iter(plan.claims[0].1.owner_references().iter().map(|it| &*it.uid)), expected);
+    }
 }
 
 #[test]
