@@ -104,6 +104,9 @@ impl FreeVolumes {
 
 /// Returns why a claim cannot bind to the volume that it names.
 pub(super) fn binding_mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&'static str> {
+    if volume.metadata.deletion_timestamp.is_some() {
+        return Some("the volume is marked for deletion");
+    }
     if capacity(volume) < requested(claim) {
         return Some("requested PV is too small");
     }

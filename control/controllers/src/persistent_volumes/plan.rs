@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use corten_api::api::storage::v1::StorageClass;
+use corten_api::quantity::Quantity;
 use corten_api::well_known::{RETAIN_UNTIL_ANNOTATION, SELECTED_NODE_ANNOTATION};
 use corten_base::Timestamp;
 use kube::ResourceExt;
@@ -25,6 +26,8 @@ use crate::event::Event;
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// Name prefix of the in-tree provisioners.
 const IN_TREE: &str = "kubernetes.io/";
+/// Annotation of a volume that has been expanded: the size that its file system still has.
+const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// One step of a plan. Steps run in order and stop at the first failure.
 #[derive(Clone, Debug, PartialEq)]
@@ -233,12 +236,16 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Vec<Step> {
     if phase_of_claim(claim) != "Bound" {
         changed.insert("phase".to_owned(), "Bound".into());
         // After binding, the capacity changes only through expansion.
-        changed.insert("capacity".to_owned(), json!(spec.capacity));
+        let mounted = annotation(&volume.metadata, PRE_RESIZE_CAPACITY).filter(|size| size.parse::<Quantity>().is_ok());
+        changed.insert("capacity".to_owned(), mounted.map_or(json!(spec.capacity), |size| json!({"storage": size})));
     }
     if status.access_modes != spec.access_modes {
         changed.insert("accessModes".to_owned(), json!(spec.access_modes));
     }
-    if status.current_volume_attributes_class_name != spec.volume_attributes_class_name {
+    // After binding, the class is reported by the driver's resizer.
+    if phase_of_claim(claim) == "Pending"
+        && status.current_volume_attributes_class_name != spec.volume_attributes_class_name
+    {
         let class = json!(spec.volume_attributes_class_name);
         changed.insert("currentVolumeAttributesClassName".to_owned(), class);
     }
@@ -306,6 +313,7 @@ fn reclaim(volume: &PersistentVolume, now: Timestamp) -> Vec<Step> {
         vec![Step::VolumeStatus { name: volume.name_any(), patch }, warning_event(reason, message)]
     };
     let until = annotation(&volume.metadata, RETAIN_UNTIL_ANNOTATION).and_then(|text| text.parse::<Timestamp>().ok());
+    let is_csi = volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());
     match policy(volume) {
         // A restored object may have deleted the claim. No provisioner acts before the volume is released.
         "Delete" if phase_of_volume(volume) != "Released" && until.is_some_and(|until| now < until) => {
@@ -320,8 +328,8 @@ fn reclaim(volume: &PersistentVolume, now: Timestamp) -> Vec<Step> {
             [retain, released(volume)].concat()
         }
         "Recycle" => failed("VolumeFailedRecycle", "No recycler plugin found for the volume!".to_owned()),
-        // Its provisioner deletes it once it is `Released`.
-        "Delete" if annotation(&volume.metadata, PROVISIONED_BY).is_some() => released(volume),
+        // Its provisioner or its CSI driver deletes it once it is `Released`.
+        "Delete" if is_csi || annotation(&volume.metadata, PROVISIONED_BY).is_some() => released(volume),
         "Delete" => {
             let message = format!(
                 "error getting deleter volume plugin for volume {:?}: no deletable volume plugin matched",

@@ -370,3 +370,35 @@ fn a_volume_follows_its_claim() {
         wrong mode: !VolumeMismatch: Cannot bind PersistentVolume to requested PersistentVolumeClaim "c" due to incompatible volumeMode."#]]
     .assert_eq(&text.join("\n"));
 }
+
+#[test]
+fn the_status_of_a_claim_leaves_room_for_the_resizer() {
+    let modified = changed(
+        claim_ref("c", "1"),
+        json!({"spec": {"volumeAttributesClassName": "fast"}, "status": {"phase": "Bound"},
+        "metadata": {"annotations": {"volume.alpha.kubernetes.io/pre-resize-capacity": "512Mi"}}}),
+    );
+    let plan = |phase: &str| {
+        let status = json!({"phase": phase, "accessModes": ["ReadWriteOnce"]});
+        plan_claim(&claim(changed(bound_claim(), json!({"status": status}))), &[volume("v", modified.clone())])
+    };
+    assert_eq!(plan("Bound"), "");
+    let binding = plan("Pending");
+    assert!(binding.contains(r#""capacity":{"storage":"512Mi"}"#), "{binding}");
+    assert!(binding.contains(r#""currentVolumeAttributesClassName":"fast""#), "{binding}");
+}
+
+#[test]
+fn a_static_csi_volume_is_released_for_its_driver_to_delete() {
+    let spec = json!({"csi": {"driver": "d", "volumeHandle": "h"}, "persistentVolumeReclaimPolicy": "Delete"});
+    let volume = volume("v", changed(claim_ref("c", "1"), json!({"spec": spec})));
+    let steps = shown(plan::volume(&volume, None, Default::default()));
+    assert!(steps.contains(r#""phase":"Released""#), "{steps}");
+}
+
+#[test]
+fn a_claim_does_not_bind_to_a_volume_that_is_being_deleted() {
+    let terminating = volume("v", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
+    let steps = plan_claim(&claim(json!({"spec": {"volumeName": "v"}})), &[terminating]);
+    assert_eq!(steps, r#"!VolumeMismatch: Cannot bind to requested volume "v": the volume is marked for deletion"#);
+}
