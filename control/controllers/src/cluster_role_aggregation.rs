@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use corten_api::api::rbac::v1::{ClusterRole, PolicyRule};
 use corten_api::selector::Labels;
-use corten_client::{Api, Informer, Key, Next};
+use corten_client::{Informer, Key, Next};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use serde_json::json;
 
-use crate::context::{Context, Error, ignore_not_found};
+use crate::context::{Context, Error};
 
 pub(crate) async fn run(cx: Context) {
     let roles = cx.informers.get::<ClusterRole>();
@@ -23,13 +23,12 @@ pub(crate) async fn run(cx: Context) {
 }
 
 async fn sync(cx: Context, roles: Informer<ClusterRole>) -> Result<Next, Error> {
-    let api: Api<ClusterRole> = Api::all(cx.client.clone());
     let cached = roles.list();
     for (name, rules) in plan(&cached) {
+        let Some(role) = cached.iter().find(|role| role.name_any() == name) else { continue };
         // Require the cached resourceVersion: a newer role may no longer be aggregated.
-        let version = cached.iter().find(|role| role.name_any() == name).and_then(|role| role.resource_version());
-        let patch = Patch::Merge(json!({"metadata": {"resourceVersion": version}, "rules": rules}));
-        ignore_not_found(api.patch(&name, &PatchParams::default(), &patch).await)?;
+        let patch = json!({"metadata": {"resourceVersion": role.resource_version()}, "rules": rules});
+        cx.patch(&**role, Patch::Merge(patch)).await?;
     }
     Ok(Next::Wait)
 }

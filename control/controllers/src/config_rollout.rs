@@ -124,8 +124,7 @@ async fn sync<K: Kind>(cx: &Context, users: &Users, key: &Key, name: &str) -> Re
     if !changed.is_empty() {
         patch["spec"]["template"]["metadata"]["annotations"][CHANGED_AT] = json!(cx.config.clock.now());
     }
-    cx.patch(&*workload, Patch::Merge(patch)).await?;
-    if !changed.is_empty() {
+    if cx.patch(&*workload, Patch::Merge(patch)).await?.is_some() && !changed.is_empty() {
         let message = format!("Restarting the pods because {} changed", changed.join(", "));
         cx.normal(&*workload, "ConfigChanged", message);
     }

@@ -10,14 +10,18 @@ use corten_client::{
     Api, Client, Informer, Informers, Key, Kind, Next, Queue, Recorder, Writes, reference, run_controller,
 };
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde_json::Value;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::Config;
 use crate::event::Event;
+use crate::overwrites::{Overwrites, Write};
 
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -27,9 +31,16 @@ pub(crate) struct Context {
     pub(crate) cancel: CancellationToken,
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) queue: Queue,
+    /// The controller's name in `disable-controllers`.
+    controller: &'static str,
+    /// The name of its queue.
     name: &'static str,
+    /// The key of the current reconcile.
+    key: Key,
     /// The writes of the current reconcile.
     writes: Arc<Mutex<Writes>>,
+    /// `None` if the controller never backs off.
+    overwrites: Option<Arc<Mutex<Overwrites>>>,
 }
 
 impl Context {
@@ -41,7 +52,18 @@ impl Context {
         name: &'static str,
     ) -> Self {
         let recorder = Recorder::new(client.clone(), &format!("{name}-controller"), None);
-        Self { client, informers, config, cancel, recorder, queue: Queue::default(), name, writes: Arc::default() }
+        let (queue, key, writes, overwrites) = (Queue::default(), Key::default(), Arc::default(), Some(Arc::default()));
+        Self { client, informers, config, cancel, recorder, queue, controller: name, name, key, writes, overwrites }
+    }
+
+    /// Returns a copy that repeats a write however often another writer undoes it.
+    pub(crate) fn without_backoff(self) -> Self {
+        Self { overwrites: None, ..self }
+    }
+
+    /// Whether the controller is disabled, and runs only to release its finalizers.
+    pub(crate) fn is_disabled(&self) -> bool {
+        self.config.disabled.iter().any(|name| name == self.controller)
     }
 
     /// Returns a copy with another work queue, for a second type of key. `name` identifies it in logs and metrics.
@@ -71,8 +93,8 @@ impl Context {
         R: Future<Output = Result<Next, Error>> + Send + 'static,
     {
         let (name, queue, cancel) = (self.name, self.queue.clone(), self.cancel.clone());
-        let reconcile = move |key| {
-            let cx = Self { writes: Arc::default(), ..self.clone() };
+        let reconcile = move |key: Key| {
+            let cx = Self { key: key.clone(), writes: Arc::default(), ..self.clone() };
             let writes = Arc::clone(&cx.writes);
             work(cx, key).then(move |result| take(&mut *writes.lock()).wait_for_caches().map(|()| result))
         };
@@ -95,16 +117,51 @@ impl Context {
         Api::for_object(self.client.clone(), object)
     }
 
-    /// Patches an object and records the write. Returns `None` if the object is gone.
+    /// Patches an object and records the write. Returns `None` if the object is gone, or if the write is withheld
+    /// because another writer keeps undoing it. The key is then requeued.
     pub(crate) async fn patch<K: Kind>(&self, object: &K, patch: Patch<Value>) -> kube::Result<Option<K>> {
-        let patched = self.api(object).patch(&object.name_any(), &PatchParams::default(), &patch).await;
-        Ok(ignore_not_found(patched)?.inspect(|patched| self.record(patched)))
+        let (api, name, params) = (self.api(object), object.name_any(), PatchParams::default());
+        self.write(object, identify(object, "", body(&patch)), api.patch(&name, &params, &patch).boxed()).await
     }
 
-    /// Patches an object's status and records the write. Returns `None` if the object is gone.
+    /// Like [`Self::patch`], for the status.
     pub(crate) async fn patch_status<K: Kind>(&self, object: &K, patch: Patch<Value>) -> kube::Result<Option<K>> {
-        let patched = self.api(object).patch_status(&object.name_any(), &PatchParams::default(), &patch).await;
-        Ok(ignore_not_found(patched)?.inspect(|patched| self.record(patched)))
+        let (api, name, params) = (self.api(object), object.name_any(), PatchParams::default());
+        let request = api.patch_status(&name, &params, &patch).boxed();
+        self.write(object, identify(object, "status", body(&patch)), request).await
+    }
+
+    /// Like [`Self::patch`], with the whole object.
+    pub(crate) async fn replace<K: Kind + Serialize>(&self, object: &K) -> kube::Result<Option<K>> {
+        let (api, name, params) = (self.api(object), object.name_any(), PostParams::default());
+        let write = identify(object, "", &serde_json::to_value(object).map_err(kube::Error::SerdeError)?);
+        self.write(object, write, api.replace(&name, &params, object).boxed()).await
+    }
+
+    async fn write<K: Kind>(
+        &self,
+        object: &K,
+        write: Write,
+        request: BoxFuture<'_, kube::Result<K>>,
+    ) -> kube::Result<Option<K>> {
+        if let Some(Err(withheld)) = self.overwrites.as_ref().map(|it| it.lock().admit(write, Instant::now())) {
+            self.queue.add_after(self.key.clone(), withheld.delay);
+            if withheld.must_report {
+                let message = format!(
+                    "Another writer keeps undoing the changes of the built-in controller, which now repeats them only \
+                     rarely; stop that writer, or add {} to the option disable-controllers",
+                    self.controller
+                );
+                self.warning(object, "ControllerConflict", message);
+            }
+            return Ok(None);
+        }
+        let Some(written) = ignore_not_found(request.await)? else { return Ok(None) };
+        if let Some(overwrites) = &self.overwrites {
+            overwrites.lock().record(write, written.meta().resource_version.as_deref(), Instant::now());
+        }
+        self.record(&written);
+        Ok(Some(written))
     }
 
     /// Deletes an object, but not a successor with its name. Returns `None` if it was already gone, and otherwise the
@@ -144,6 +201,18 @@ impl Context {
     /// Records an event that a plan asks for.
     pub(crate) fn emit<K: Kind>(&self, object: &K, Event { warning, reason, message }: &Event) {
         if *warning { self.warning(object, reason, message) } else { self.normal(object, reason, message) }
+    }
+}
+
+fn identify<K: Kind>(object: &K, subresource: &str, body: &Value) -> Write {
+    let metadata = object.meta();
+    Write::new((metadata.uid.as_deref(), subresource), metadata.resource_version.as_deref(), body)
+}
+
+fn body(patch: &Patch<Value>) -> &Value {
+    match patch {
+        Patch::Apply(body) | Patch::Merge(body) | Patch::Strategic(body) => body,
+        _ => &Value::Null,
     }
 }
 

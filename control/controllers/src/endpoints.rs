@@ -1,8 +1,9 @@
 //! Endpoints controller: publishes the pods of each Service as Endpoints, for older clients.
 //!
-//! Invariant: handles only Services with a selector; the Endpoints of other Services are user-managed.
+//! Invariant: writes only for Services with a selector. The Endpoints of others are user-managed, and are only deleted
+//! together with their Service.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use corten_api::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
@@ -11,8 +12,9 @@ use corten_api::meta::ObjectMeta;
 use corten_client::{Api, Informer, Key, Next};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
+use parking_lot::Mutex;
 
-use crate::context::{Context, Error, ignore_already_exists, ignore_not_found, pace};
+use crate::context::{Context, Error, ignore_already_exists, pace};
 use crate::endpoint_slices::HEADLESS;
 use crate::services::{Backend, backends, enqueue_services_on_change, selected_pods, set_trigger_time, trigger_time};
 
@@ -22,14 +24,27 @@ const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 /// Maximum addresses published, because every change rewrites the whole object. EndpointSlices have all of them.
 const MAX_ADDRESSES: usize = 1000;
 
+/// The UIDs that Endpoints had when their Service was deleted, until the next reconcile.
+type Abandoned = Arc<Mutex<HashMap<Key, String>>>;
+
 pub(crate) async fn run(cx: Context) {
     let (services, pods) = (cx.informers.get::<Service>(), cx.informers.get::<Pod>());
     let endpoints = cx.informers.get::<Endpoints>();
+    let abandoned = Abandoned::default();
+    let (record, cache) = (Arc::clone(&abandoned), endpoints.clone());
+    // This handler comes first, so that the record is complete when the key is enqueued.
+    services.on_change(move |old, new| {
+        let key = old.filter(|_| new.is_none()).map(Key::from_object);
+        record.lock().extend(key.and_then(|key| cache.by_key(&key)?.uid().map(|uid| (key, uid))));
+    });
     enqueue_services_on_change(&cx.queue, &services, &pods);
     let queue = cx.queue.clone();
     endpoints.on_change(move |old, new| queue.add(Key::from_object(new.or(old).unwrap_or(&Endpoints::default()))));
     tokio::join!(services.synced(), pods.synced(), endpoints.synced());
-    cx.run_workers(4, move |cx, key| sync(cx, services.clone(), pods.clone(), endpoints.clone(), key)).await;
+    cx.run_workers(4, move |cx, key| {
+        sync(cx, services.clone(), pods.clone(), endpoints.clone(), Arc::clone(&abandoned), key)
+    })
+    .await;
 }
 
 /// Returns the subsets of a Service and whether they are complete; `None` if it has no selector.
@@ -106,17 +121,26 @@ async fn sync(
     services: Informer<Service>,
     pods: Informer<Pod>,
     endpoints: Informer<Endpoints>,
+    abandoned: Abandoned,
     key: Key,
 ) -> Result<Next, Error> {
     let api: Api<Endpoints> = Api::namespaced(cx.client.clone(), &key.namespace);
     let existing = endpoints.by_key(&key);
-    let Some(service) = services.by_key(&key) else {
-        // Endpoints have no owner reference, so the garbage collector does not delete them.
-        if existing.is_some_and(|existing| existing.labels().contains_key(MANAGED_BY)) {
-            ignore_not_found(api.delete(&key.name, &DeleteParams::default()).await)?;
+    let abandoned_uid = abandoned.lock().get(&key).cloned();
+    let service = services.by_key(&key);
+    // Endpoints have no owner reference, so the garbage collector does not delete them.
+    if let Some(existing) = existing.as_ref().filter(|_| service.is_none()) {
+        let live: Api<Service> = Api::namespaced(cx.client.clone(), &key.namespace);
+        if existing.labels().contains_key(MANAGED_BY)
+            || (existing.uid() == abandoned_uid && live.get_opt(&key.name).await?.is_none())
+        {
+            cx.delete(&**existing, DeleteParams::default()).await?;
         }
-        return Ok(Next::Wait);
-    };
+    }
+    if abandoned_uid.is_some() {
+        abandoned.lock().remove(&key);
+    }
+    let Some(service) = service else { return Ok(Next::Wait) };
     let pods = selected_pods(&service, &pods);
     let Some((subsets, is_complete)) = plan(&service, &pods) else { return Ok(Next::Wait) };
     let subsets = (!subsets.is_empty()).then_some(subsets);
@@ -158,8 +182,7 @@ async fn sync(
                 &mut new.metadata,
                 trigger_time(&service, primary_family(&service), &pods, Some(&published_addresses(&old))),
             );
-            let replaced = api.replace(&key.name, &PostParams::default(), &new).await;
-            ignore_not_found(replaced)?.iter().for_each(|new| cx.record(new));
+            cx.replace(&new).await?;
         }
         Some(_) => {}
     }

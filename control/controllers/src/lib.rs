@@ -24,6 +24,7 @@ mod endpoints;
 mod ephemeral_volumes;
 mod event;
 mod failed_pod_backoff;
+mod finalizers;
 mod flow_schemas;
 mod garbage_collector;
 mod history;
@@ -38,6 +39,7 @@ mod namespaces;
 mod node_ipam;
 mod node_lifecycle;
 mod nodes;
+mod overwrites;
 mod owners;
 mod persistent_volumes;
 mod pod_control;
@@ -131,6 +133,19 @@ const CONTROLLERS: &[(&str, Controller)] = &[
     ("node-ipam", |cx| node_ipam::run(cx).boxed()),
 ];
 
+/// What runs in place of a disabled controller, so that its finalizers do not block deletions. A controller whose
+/// finalizers protect something in use runs itself, and does only that part of its work ([`Context::is_disabled`]).
+const CLEANUPS: &[(&str, Controller)] = &[
+    ("service", |cx| load_balancers::run_disabled(cx).boxed()),
+    ("job", |cx| job::run_disabled(cx).boxed()),
+    ("service-cidr", |cx| service_cidr::run(cx).boxed()),
+    ("persistentvolumeclaim-protection", |cx| storage_protection::run_pvc_protection(cx).boxed()),
+    ("persistentvolume-protection", |cx| storage_protection::run_pv_protection(cx).boxed()),
+    ("volumeattributesclass-protection", |cx| storage_protection::run_vac_protection(cx).boxed()),
+    ("local-path", |cx| provisioner::run(cx).boxed()),
+    ("volume-snapshot", |cx| volume_snapshots::run(cx).boxed()),
+];
+
 /// Runs all enabled controllers until `cancel` fires. They read from `informers`, which must outlive them, and write
 /// through `client`.
 pub fn run(client: Client, informers: Informers, config: Config, cancel: CancellationToken) -> BoxFuture<'static, ()> {
@@ -142,9 +157,12 @@ pub fn run(client: Client, informers: Informers, config: Config, cancel: Cancell
         let pods = informers.get();
         pods.add_index(&corten_client::PODS_BY_NODE);
         pods.add_index(&pods::PODS_BY_CLAIM);
-        for (name, controller) in
-            CONTROLLERS.iter().filter(|(name, _)| !config.disabled.iter().any(|disabled| disabled == name))
-        {
+        let is_disabled = |name: &str| config.disabled.iter().any(|disabled| disabled == name);
+        let cleanups = CLEANUPS.iter().filter(|(name, _)| is_disabled(name));
+        for (controller, _) in cleanups.clone() {
+            tracing::info!(controller, "the controller is disabled, but still releases its finalizers");
+        }
+        for (name, controller) in CONTROLLERS.iter().filter(|(name, _)| !is_disabled(name)).chain(cleanups) {
             let context = Context::new(client.clone(), informers.clone(), config.clone(), stop.clone(), name);
             tasks.spawn(name, controller(context));
         }

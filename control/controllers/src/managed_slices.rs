@@ -9,6 +9,7 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
 
 use crate::context::{Context, Error, ignore_not_found};
+use crate::event::Event;
 
 /// Slice label naming the controller that manages it.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -28,6 +29,8 @@ pub(crate) struct Plan {
     pub(crate) create: Vec<EndpointSlice>,
     pub(crate) update: Vec<EndpointSlice>,
     pub(crate) delete: Vec<String>,
+    /// The events of the Service.
+    pub(crate) events: Vec<Event>,
 }
 
 impl ManagedSlices {
@@ -54,11 +57,13 @@ impl ManagedSlices {
         self.all.synced().await;
     }
 
-    /// Returns the slices of a Service.
+    /// Returns the slices of a Service, without those that are being deleted.
     pub(crate) fn for_service(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
         let labels =
             [(MANAGED_BY.to_owned(), self.manager.to_owned()), (SERVICE_NAME.to_owned(), service.name.clone())];
-        self.all.labelled(&service.namespace, &Labels::from_map(&labels.into()))
+        let mut slices = self.all.labelled(&service.namespace, &Labels::from_map(&labels.into()));
+        slices.retain(|slice| slice.metadata.deletion_timestamp.is_none());
+        slices
     }
 
     /// Executes a plan and waits for the cache to reflect it.
@@ -68,8 +73,7 @@ impl ManagedSlices {
             cx.record(&api.create(&PostParams::default(), slice).await?);
         }
         for slice in &plan.update {
-            let replaced = api.replace(&slice.name_any(), &PostParams::default(), slice).await;
-            ignore_not_found(replaced)?.iter().for_each(|slice| cx.record(slice));
+            cx.replace(slice).await?;
         }
         for name in &plan.delete {
             ignore_not_found(api.delete(name, &DeleteParams::default()).await)?;

@@ -263,8 +263,7 @@ async fn update_conditions(cx: &Context, namespace: &Namespace, result: &Deletio
     let Some(conditions) = conditions(namespace, result, cx.config.clock.now()) else { return Ok(false) };
     let metadata = json!({"uid": namespace.uid(), "resourceVersion": namespace.resource_version()});
     let patch = Patch::Merge(json!({"metadata": metadata, "status": {"conditions": conditions}}));
-    cx.patch_status(namespace, patch).await?;
-    Ok(true)
+    Ok(cx.patch_status(namespace, patch).await?.is_some())
 }
 
 /// Returns the collections of all deletable namespaced resources, and the discovery failures.

@@ -109,7 +109,7 @@ async fn sync(cx: Context, cidrs: Informer<ServiceCIDR>, addresses: Informer<IPA
     let any_terminating = all.iter().any(|cidr| cidr.metadata.deletion_timestamp.is_some());
     let addresses = if any_terminating { addresses.list() } else { Vec::new() };
     let mut next = Next::Wait;
-    for cidr in &all {
+    for cidr in all.iter().filter(|cidr| !cx.is_disabled() || cidr.metadata.deletion_timestamp.is_some()) {
         let preconditions = json!({"uid": cidr.uid(), "resourceVersion": cidr.resource_version()});
         match plan(cidr, &all, &addresses, now) {
             Step::Nothing => {}
@@ -128,8 +128,7 @@ async fn sync(cx: Context, cidrs: Informer<ServiceCIDR>, addresses: Informer<IPA
                 finalizers.extend((step == Step::AddFinalizer).then_some(FINALIZER));
                 let mut patch = json!({"metadata": preconditions});
                 patch["metadata"]["finalizers"] = json!(finalizers);
-                cx.patch(&**cidr, Patch::Merge(patch)).await?;
-                if is_removal {
+                if cx.patch(&**cidr, Patch::Merge(patch)).await?.is_some() && is_removal {
                     // Without this one, another may now be needed.
                     next = Next::RequeueAfter(REQUEUE_DELAY);
                     break;

@@ -16,7 +16,7 @@ use crate::pods::{is_active, is_ready, is_terminal, ready_transition_time};
 
 /// Annotation with the time of the pod change behind the last endpoints update. Clients use it to measure propagation
 /// latency.
-const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+pub(crate) const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 /// An endpoint port: name, protocol, application protocol, number.
 pub(crate) type Port = (String, String, Option<String>, i32);

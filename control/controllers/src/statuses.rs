@@ -23,7 +23,8 @@ pub(crate) async fn update_if_changed<K: Kind, S: Serialize + PartialEq + Sync>(
     Ok(())
 }
 
-/// Like [`update_if_changed`], but always writes. Returns the updated object; `None` if it no longer exists.
+/// Like [`update_if_changed`], but always writes. Returns the updated object; `None` if it no longer exists
+/// or the write is withheld.
 pub(crate) async fn update<K: Kind, S: Serialize + Sync>(
     cx: &Context,
     object: &K,

@@ -34,6 +34,8 @@ const EPOCH: &str = "2026-01-01T00:00:00Z";
 pub struct Cluster {
     plane: Arc<ControlPlane>,
     cancel: CancellationToken,
+    /// Stops the running controllers.
+    controllers: CancellationToken,
     nodes: Mutex<BTreeMap<String, CancellationToken>>,
     _stop: DropGuard,
 }
@@ -57,9 +59,15 @@ impl Cluster {
 
     async fn around(plane: ControlPlane, nodes: u8) -> Result<Self> {
         let (plane, cancel) = (Arc::new(plane), CancellationToken::new());
-        let cluster = Self { plane, cancel: cancel.clone(), nodes: Mutex::default(), _stop: cancel.drop_guard() };
+        let cluster = Self {
+            plane,
+            cancel: cancel.clone(),
+            controllers: cancel.child_token(),
+            nodes: Mutex::default(),
+            _stop: cancel.drop_guard(),
+        };
         let (client, informers) = (cluster.client_as(Identity::controller_manager()), cluster.informers());
-        cluster.plane.start_controllers(client, informers.clone(), cluster.cancel.clone());
+        cluster.plane.start_controllers(client, informers.clone(), cluster.controllers.clone());
         cluster.start_scheduler(informers);
         for number in 1..=nodes {
             cluster.add_node(number).await?;
@@ -67,6 +75,15 @@ impl Cluster {
         // Virtual time passes only once the controllers are idle, so the default ServiceAccount exists afterwards.
         tokio::time::sleep(Duration::from_millis(1)).await;
         Ok(cluster)
+    }
+
+    /// Replaces the controllers, as a restart with this value of `disable-controllers` does.
+    pub async fn restart_controllers(&mut self, disabled: &[&str]) {
+        std::mem::replace(&mut self.controllers, self.cancel.child_token()).cancel();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let client = self.client_as(Identity::controller_manager());
+        self.plane.start_controllers_except(disabled, client, self.informers(), self.controllers.clone());
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
 
     /// Tells the controllers which nodes do not respond to probes, from now on.

@@ -119,6 +119,16 @@ impl ControlPlane {
 
     /// Runs all controllers until `cancel` fires.
     pub fn start_controllers(&self, client: Client, informers: Informers, cancel: CancellationToken) -> JoinHandle<()> {
+        self.start_controllers_except(&[], client, informers, cancel)
+    }
+
+    pub(crate) fn start_controllers_except(
+        &self,
+        disabled: &[&str],
+        client: Client,
+        informers: Informers,
+        cancel: CancellationToken,
+    ) -> JoinHandle<()> {
         let pki = Arc::clone(&self.pki);
         let mut config = corten_controllers::Config {
             clock: self.clock.clone(),
@@ -136,7 +146,7 @@ impl ControlPlane {
             peer_port: 6444,
             silent_nodes: self.silent_nodes.subscribe(),
             replace_pods_after: None,
-            disabled: Vec::new(),
+            disabled: disabled.iter().map(|name| (*name).to_owned()).collect(),
         };
         if self.is_dual_stack {
             let cidr = IpNet::new_assert([0xfd00, 0x42, 0, 0, 0, 0, 0, 0].into(), 56);

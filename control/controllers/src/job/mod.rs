@@ -84,6 +84,11 @@ pub(crate) async fn run(cx: Context) {
     );
 }
 
+/// Releases the tracking finalizer while the controller is disabled.
+pub(crate) async fn run_disabled(cx: Context) {
+    crate::finalizers::release::<Pod>(cx, FINALIZER).await;
+}
+
 #[derive(Clone)]
 struct Caches {
     jobs: Informer<Job>,

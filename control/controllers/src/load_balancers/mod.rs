@@ -5,8 +5,10 @@
 //! a node must be Ready and each of its ports can be used only once. Invariant: a Service never gets a port that the
 //! node itself, a pod or an older Service uses at that address.
 
+mod disabled;
 mod plan;
 mod pool;
+mod restrictions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use kube::api::Patch;
 use parking_lot::Mutex;
 use serde_json::json;
 
+pub(crate) use self::disabled::run_disabled;
 use self::plan::{
     Outcome, Plan, PodPorts, View, ingress_ips, is_load_balancer, is_local, needs_load_balancer, node_targets, plan,
     pod_ports,
@@ -35,6 +38,8 @@ use crate::statuses;
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 /// Condition that explains why a Service has no address. Events say the same, but they expire.
 const PENDING: &str = "corten.dev/LoadBalancerPending";
+/// Condition of a Service that has addresses although it asks for a restriction that they lack.
+const UNENFORCED: &str = "corten.dev/RestrictionNotEnforced";
 /// The API server's Service.
 const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 
@@ -47,13 +52,15 @@ struct Caches {
     /// Host ports by pod; few pods have any.
     pod_ports: Arc<Mutex<PodPorts>>,
     warnings: Arc<Mutex<Warnings>>,
+    /// The value of [`View::exempt`] in the last reconcile; `None` before the first.
+    exempt: Arc<Mutex<Option<BTreeSet<String>>>>,
 }
 
 pub(crate) async fn run(cx: Context) {
     let informers = &cx.informers;
     let (services, nodes, slices) = (informers.get(), informers.get(), informers.get());
     let (caches, pods) = (
-        Caches { services, nodes, slices, pod_ports: Arc::default(), warnings: Arc::default() },
+        Caches { services, nodes, slices, pod_ports: Arc::default(), warnings: Arc::default(), exempt: Arc::default() },
         informers.get::<Pod>(),
     );
     caches.add_event_handlers(&cx, &pods);
@@ -119,7 +126,8 @@ impl Caches {
             (key, nodes)
         });
         let api = slices(&Key::new(API_SERVICE.0, API_SERVICE.1));
-        View {
+        let mut view = View {
+            exempt: BTreeSet::new(),
             backends: backends.collect(),
             nodes: self.nodes.list(),
             pod_ports: self.pod_ports.lock().clone(),
@@ -127,7 +135,13 @@ impl Caches {
             overlay_port: config.overlay_port,
             peer_port: config.peer_port,
             services,
-        }
+        };
+        // An upgrade does not withdraw the addresses that an earlier release has assigned. A restriction that is added
+        // to a Service while this controller runs does.
+        let (mut exempt, exposed) = (self.exempt.lock(), restrictions::exposed(&view));
+        view.exempt = exempt.as_ref().map(|before| before & &exposed).unwrap_or(exposed);
+        *exempt = Some(view.exempt.clone());
+        view
     }
 }
 
@@ -137,12 +151,20 @@ fn is_relevant(service: &Service) -> bool {
         let node_ports = spec.ports.iter().flatten().any(|port| port.node_port.is_some());
         is_load_balancer(spec) || node_ports || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty())
     });
-    has_ports || has_finalizer(service) || has_pool_address(service)
+    has_ports || has_finalizer(service) || has_condition(service, POOL_ADDRESS)
 }
 
-fn has_pool_address(service: &Service) -> bool {
+fn has_condition(service: &Service, name: &str) -> bool {
     let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == POOL_ADDRESS)
+    conditions.any(|condition| condition.type_ == name)
+}
+
+/// Returns a status without the conditions in which this controller reports problems.
+fn without_problems(status: &ServiceStatus) -> ServiceStatus {
+    let mut status = status.clone();
+    status.conditions.iter_mut().for_each(|all| all.retain(|it| ![PENDING, UNENFORCED].contains(&&*it.type_)));
+    status.conditions.take_if(|all| all.is_empty());
+    status
 }
 
 fn has_finalizer(service: &Service) -> bool {
@@ -168,6 +190,8 @@ enum Step {
     AddFinalizer,
     /// Update the status.
     SetStatus(ServiceStatus),
+    /// Remove this controller's conditions, and leave the rest of the status to another.
+    HandOver,
     /// Remove the finalizer.
     RemoveFinalizer,
 }
@@ -179,13 +203,13 @@ fn step(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Times
         return Some(Step::AddFinalizer);
     }
     // Even if a user removed the finalizer or set a class: the Service could reclaim an address left in its status.
-    if outcome.is_none() && has_pool_address(service) {
+    if outcome.is_none() && has_condition(service, POOL_ADDRESS) {
         return Some(Step::SetStatus(status(service, None, has_pool, now)));
     }
     // A Service of another class belongs to that controller, which may use the same finalizer.
     let is_balanced = service.spec.as_ref().is_some_and(is_load_balancer);
     if !is_protected || (outcome.is_none() && is_balanced && !is_terminating) {
-        return None;
+        return [PENDING, UNENFORCED].iter().any(|name| has_condition(service, name)).then_some(Step::HandOver);
     }
     let status = status(service, outcome, has_pool, now);
     if service.status.as_ref() != Some(&status) {
@@ -211,14 +235,16 @@ fn status(service: &Service, outcome: Option<&Outcome>, has_pool: bool, now: Tim
         }
         None => None,
     };
+    let unenforced = addresses.and_then(|_| restrictions::unenforced(service));
+    let desired = desired.into_iter().chain(unenforced.map(|why| (UNENFORCED, "UnsupportedAnnotation", why)));
     let before = service.status.clone().and_then(|status| status.conditions).unwrap_or_default();
     let (ours, mut conditions): (Vec<_>, Vec<_>) =
-        before.into_iter().partition(|condition| [PENDING, POOL_ADDRESS].contains(&&*condition.type_));
+        before.into_iter().partition(|condition| [PENDING, POOL_ADDRESS, UNENFORCED].contains(&&*condition.type_));
     conditions.extend(desired.map(|(type_, reason, message)| {
         let is_same = |old: &Condition| {
             old.type_ == type_ && old.status == "True" && old.reason == reason && old.message == message
         };
-        ours.into_iter().find(is_same).unwrap_or_else(|| Condition {
+        ours.iter().find(|old| is_same(old)).cloned().unwrap_or_else(|| Condition {
             type_: type_.to_owned(),
             status: "True".to_owned(),
             reason: reason.to_owned(),
@@ -254,13 +280,18 @@ async fn sync(cx: Context, caches: Caches) -> Result<Next, Error> {
 /// The messages that have an event, by Service and reason.
 type Warnings = BTreeMap<(Key, &'static str), String>;
 
-/// Records an event for each omitted family and each conflict of an external IP that was not `reported` last time.
+/// Records an event for each omitted family, conflict of an external IP and unenforced restriction that was not
+/// `reported` last time.
 fn warn<'a>(cx: &Context, view: &'a View, omissions: Vec<(&'a Service, String)>, reported: &mut Warnings) {
     let known = std::mem::take(reported);
     let pods = cx.config.cluster_cidrs.iter().map(|cluster| cluster.cidr);
     let ranges: Vec<_> = pods.chain(cx.config.service_cidrs.iter().copied()).collect();
     let conflicts = plan::external_ip_conflicts(view, &ranges).into_iter().map(|it| ("ExternalIPConflict", it));
-    for (reason, (service, why)) in conflicts.chain(omissions.into_iter().map(|it| ("IPFamilyUnavailable", it))) {
+    let omissions = omissions.into_iter().map(|it| ("IPFamilyUnavailable", it));
+    let exempt =
+        view.services.iter().filter(|it| it.metadata.uid.as_ref().is_some_and(|uid| view.exempt.contains(uid)));
+    let exempt = exempt.filter_map(|it| Some(("RestrictionNotEnforced", (&**it, restrictions::unenforced(it)?))));
+    for (reason, (service, why)) in conflicts.chain(omissions).chain(exempt) {
         let key = (Key::from_object(service), reason);
         if known.get(&key) != Some(&why) {
             cx.warning(service, reason, &*why);
@@ -275,13 +306,16 @@ async fn advance(cx: &Context, service: &Service, outcome: Option<&Outcome>) -> 
     let record_event = |reason, message: &str| cx.normal(service, reason, message);
     match step {
         Step::AddFinalizer => {
-            record_event("EnsuringLoadBalancer", "Ensuring load balancer");
             let finalizers = service.finalizers().iter().map(String::as_str).chain([FINALIZER]).collect();
-            set_finalizers(cx, service, finalizers).await?;
+            if set_finalizers(cx, service, finalizers).await? {
+                record_event("EnsuringLoadBalancer", "Ensuring load balancer");
+            }
         }
         Step::SetStatus(status) => {
             let before = service.status.clone().unwrap_or_default();
-            statuses::update(cx, service, &before, &status).await?;
+            if statuses::update(cx, service, &before, &status).await?.is_none() {
+                return Ok(());
+            }
             match outcome {
                 None => record_event("DeletingLoadBalancer", "Deleting load balancer"),
                 Some(Err(why)) => cx.warning(service, why.reason, &*why.message),
@@ -290,6 +324,10 @@ async fn advance(cx: &Context, service: &Service, outcome: Option<&Outcome>) -> 
                 }
                 Some(Ok(_)) => record_event("EnsuredLoadBalancer", "Ensured load balancer"),
             }
+        }
+        Step::HandOver => {
+            let before = service.status.clone().unwrap_or_default();
+            statuses::update(cx, service, &before, &without_problems(&before)).await?;
         }
         Step::RemoveFinalizer => {
             let others =
@@ -301,11 +339,11 @@ async fn advance(cx: &Context, service: &Service, outcome: Option<&Outcome>) -> 
     Ok(())
 }
 
-async fn set_finalizers(cx: &Context, service: &Service, finalizers: Vec<&str>) -> Result<(), Error> {
+/// Returns whether the write was made.
+async fn set_finalizers(cx: &Context, service: &Service, finalizers: Vec<&str>) -> Result<bool, Error> {
     let metadata =
         json!({"uid": service.uid(), "resourceVersion": service.resource_version(), "finalizers": finalizers});
-    cx.patch(service, Patch::Merge(json!({ "metadata": metadata }))).await?;
-    Ok(())
+    Ok(cx.patch(service, Patch::Merge(json!({ "metadata": metadata }))).await?.is_some())
 }
 
 #[cfg(test)]
@@ -335,6 +373,10 @@ mod tests {
                         (false, false) => "take back",
                         (true, true) => "both",
                     });
+                }
+                Some(Step::HandOver) => {
+                    service["status"] = json!(object.status.as_ref().map(without_problems));
+                    taken.push("hand over");
                 }
                 Some(Step::RemoveFinalizer) => {
                     service["metadata"]["finalizers"] = json!([]);

@@ -14,6 +14,7 @@ use corten_client::Key;
 use ipnet::IpNet;
 use kube::ResourceExt;
 
+use super::restrictions;
 use crate::nodes::is_ready;
 use crate::pods::is_terminal;
 
@@ -39,6 +40,8 @@ pub(super) struct View {
     pub(super) peer_port: u16,
     /// Nodes with ready endpoints, for each Service with `externalTrafficPolicy: Local`.
     pub(super) backends: BTreeMap<Key, BTreeSet<String>>,
+    /// The UIDs of the Services that keep their addresses in spite of an unenforced restriction.
+    pub(super) exempt: BTreeSet<String>,
 }
 
 /// The addresses of a service, or why it has none.
@@ -94,6 +97,13 @@ pub(super) fn plan<'a>(view: &'a View, pooled: &BTreeMap<Key, Outcome>) -> Plan<
     let targets: Vec<NodeTarget<'_>> = view.nodes.iter().flat_map(|node| node_targets(node)).collect();
     let mut taken = UsedPorts::initial(view, &targets);
     let mut plan = Plan::default();
+    for service in view.services.iter().filter(|service| needs_load_balancer(service)) {
+        // Another controller that has assigned an address is expected to implement the restriction.
+        if let Some(message) = refusal(service, view).filter(|_| !restrictions::has_foreign_address(service, view)) {
+            let pending = PendingReason { reason: "LoadBalancerRestricted", message };
+            plan.outcomes.insert(Key::from_object(&**service), Err(pending));
+        }
+    }
     let mut services = oldest_first(view);
     services.sort_by_key(|service| held_ports(service).next().is_none());
     for service in services {
@@ -148,10 +158,16 @@ pub(super) fn external_ip_conflicts<'a>(view: &'a View, ranges: &[IpNet]) -> Vec
     view.services.iter().filter_map(first).collect()
 }
 
-/// Returns the Services that need a load balancer, oldest first.
+/// Returns why a Service must not get an address.
+fn refusal(service: &Service, view: &View) -> Option<String> {
+    restrictions::unenforced(service)
+        .filter(|_| service.metadata.uid.as_ref().is_none_or(|uid| !view.exempt.contains(uid)))
+}
+
+/// Returns the Services that need a load balancer and may have one, oldest first.
 pub(super) fn oldest_first(view: &View) -> Vec<&Service> {
-    let mut services: Vec<&Service> =
-        view.services.iter().map(|service| &**service).filter(|s| needs_load_balancer(s)).collect();
+    let mut services: Vec<&Service> = view.services.iter().map(|service| &**service).collect();
+    services.retain(|service| needs_load_balancer(service) && refusal(service, view).is_none());
     services.sort_by_cached_key(|service| {
         (service.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::from_object(*service))
     });

@@ -32,6 +32,8 @@ use replacement::Replacer;
 use zones::Zones;
 
 pub(crate) async fn run(cx: Context) {
+    // A failing node may undo these writes, and its pods must still leave their Services as soon as it is down.
+    let cx = cx.without_backoff();
     let (nodes, pods) = (cx.informers.get::<Node>(), cx.informers.get::<Pod>());
     let leases = cx.informers.get::<Lease>();
     let zones = Arc::new(Mutex::new(Zones::default()));

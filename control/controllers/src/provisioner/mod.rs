@@ -15,6 +15,7 @@ use corten_api::Typed;
 use corten_api::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::StorageClass;
 use corten_api::local_volume::{DRIVER, SOURCE_ATTRIBUTE, SUPPORT_ANNOTATION, attribute};
+use corten_api::names::is_object_name;
 use corten_api::replication::{self, Replication};
 use corten_api::well_known::{AWAIT_IMPORT_ANNOTATION, SELECTED_NODE_ANNOTATION};
 use corten_client::{Api, EventCode, Informer, Key, Next, error_message, reference};
@@ -61,7 +62,8 @@ pub(crate) async fn run(cx: Context) {
         if new.is_none() {
             let on_node = |volume: &&Arc<PersistentVolume>| volume.labels().get(NODE_LABEL) == Some(&node);
             volume_cache.list().iter().filter(on_node).for_each(|volume| queue.add(Key::from_object(&**volume)));
-        } else if old.map(abilities) != new.map(abilities) {
+        }
+        if old.map(abilities) != new.map(abilities) {
             let is_waiting = |claim: &&Arc<PersistentVolumeClaim>| {
                 needs_provisioning(claim) && annotation(&claim.metadata, SELECTED_NODE_ANNOTATION) == Some(&node)
             };
@@ -118,7 +120,7 @@ impl Caches {
                 None => Ok(Next::Wait),
             }
         } else {
-            match self.claims.by_key(key).filter(|claim| needs_provisioning(claim)) {
+            match self.claims.by_key(key).filter(|claim| needs_provisioning(claim) && !cx.is_disabled()) {
                 Some(claim) => self.sync_claim(cx, &claim).await,
                 None => Ok(Next::Wait),
             }
@@ -167,6 +169,10 @@ impl Caches {
             _ => {}
         }
         let node = self.nodes.get("", selected);
+        // A copy can be made only on the node of its source, so another selection would not help.
+        if node.is_none() && !selected.is_empty() && source.is_none() {
+            return self.forget_node(cx, claim, selected).await.map(|()| Next::Wait);
+        }
         let source = source.as_ref().map(|source| source.name.as_str());
         let volume = match provision(claim, class.as_deref(), node.as_deref().ok_or(selected), source) {
             Ok(volume) => PersistentVolume::from_value(volume)?,
@@ -198,6 +204,18 @@ impl Caches {
         Ok(Next::Wait)
     }
 
+    /// Lets the scheduler choose again, unless the node is only missing from the cache. Its arrival there enqueues
+    /// the claim.
+    async fn forget_node(&self, cx: &Context, claim: &PersistentVolumeClaim, node: &str) -> Result<(), Error> {
+        if !is_object_name(node) || Api::<Node>::all(cx.client.clone()).get_opt(node).await?.is_none() {
+            self.select_node(cx, claim, None).await?;
+            let message =
+                format!("Removed the annotation {SELECTED_NODE_ANNOTATION}, because node {node:?} does not exist");
+            cx.normal(claim, "SelectedNodeNotFound", message);
+        }
+        Ok(())
+    }
+
     /// Without a node, the scheduler selects one again.
     async fn select_node(&self, cx: &Context, claim: &PersistentVolumeClaim, node: Option<&str>) -> Result<(), Error> {
         let metadata =
@@ -212,6 +230,8 @@ impl Caches {
         let record = Replication::of(volume).unwrap_or_default();
         let node_exists = record.nodes().chain([&*node]).any(|node| self.nodes.get("", node).is_some());
         match volume_action(volume, node_exists, cx.config.clock.now()) {
+            VolumeAction::RemoveFinalizer => remove_finalizer(cx, volume, &node).await?,
+            _ if cx.is_disabled() => {}
             VolumeAction::Nothing => {}
             VolumeAction::Delete => self.delete(cx, volume).await?,
             VolumeAction::Retry { why, delay } => {
@@ -227,7 +247,6 @@ impl Caches {
                 }
                 self.delete(cx, volume).await?;
             }
-            VolumeAction::RemoveFinalizer => remove_finalizer(cx, volume, &node).await?,
         }
         Ok(Next::Wait)
     }

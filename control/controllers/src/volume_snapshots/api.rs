@@ -7,8 +7,10 @@ use kube::core::{ApiResource, GroupVersionKind, Request};
 use serde_json::{Value, json};
 
 use crate::context::ignore_not_found;
+use crate::finalizers::FIELD_MANAGER;
 
 pub(crate) const GROUP: &str = "snapshot.storage.k8s.io";
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -108,9 +110,25 @@ impl Write {
 
 /// Creates a CustomResourceDefinition.
 pub(super) async fn define(client: &Client, definition: &Value) -> kube::Result<Value> {
-    let collection = Request::new("/apis/apiextensions.k8s.io/v1/customresourcedefinitions");
-    let request = collection.create(&PostParams::default(), definition.to_string().into());
+    let request = Request::new(DEFINITIONS).create(&PostParams::default(), definition.to_string().into());
     client.request(request.map_err(kube::Error::BuildRequest)?).await
+}
+
+/// Gives up the ownership of a definition's fields, so that a server-side apply of upstream's has no conflicts.
+pub(super) async fn disown_definition(client: &Client, kind: Kind) -> kube::Result<()> {
+    let (collection, name) = (Request::new(DEFINITIONS), format!("{}.{GROUP}", kind.resource().plural));
+    let request = collection.get(&name, &GetParams::default()).map_err(kube::Error::BuildRequest)?;
+    let mut definition: Value = ignore_not_found(client.request(request).await)?.unwrap_or_default();
+    let Some(mut metadata) = definition.get_mut("metadata").map(Value::take) else { return Ok(()) };
+    // One immutable field stays: without any entry, the first apply would assign all fields to another manager.
+    let kept = json!({"f:spec": {"f:group": {}}});
+    let mut entries = metadata["managedFields"].as_array_mut().into_iter().flatten();
+    let own = entries.find(|entry| entry["manager"] == FIELD_MANAGER && entry["subresource"].is_null());
+    let Some(own) = own.filter(|entry| entry["fieldsV1"] != kept) else { return Ok(()) };
+    own["fieldsV1"] = kept;
+    let changed = json!({"resourceVersion": metadata["resourceVersion"], "managedFields": metadata["managedFields"]});
+    let request = collection.patch(&name, &PatchParams::default(), &Patch::Merge(json!({"metadata": changed})));
+    client.request::<Value>(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
 }
 
 pub(super) fn key(object: &Value) -> Key {

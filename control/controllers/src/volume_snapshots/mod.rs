@@ -76,6 +76,7 @@ pub(crate) async fn run(cx: Context) {
         nodes,
         cache: Cache::default(),
         has_installed_definitions: false,
+        has_disowned_definitions: false,
         has_installed_class: false,
         warnings: BTreeMap::new(),
     };
@@ -90,6 +91,7 @@ struct Controller<'a> {
     cache: Cache,
     /// Each is attempted once in a term, so that an administrator can replace it.
     has_installed_definitions: bool,
+    has_disowned_definitions: bool,
     has_installed_class: bool,
     /// Those that have been recorded.
     warnings: BTreeMap<Key, String>,
@@ -177,11 +179,18 @@ impl Controller<'_> {
     async fn reconcile(&mut self) -> Result<Option<Duration>, Error> {
         let volumes = self.volumes.list();
         let is_synced = self.cache.synced.len() == Kind::ALL.len();
-        if volumes.iter().any(|volume| local_volume::is_image(volume)) {
+        if !self.cx.is_disabled() && volumes.iter().any(|volume| local_volume::is_image(volume)) {
             self.install(is_synced).await?;
+        }
+        if is_synced && !self.has_disowned_definitions {
+            for kind in Kind::ALL {
+                api::disown_definition(&self.cx.client, kind).await?;
+            }
+            self.has_disowned_definitions = true;
         }
         let view = self.view(&volumes);
         let plan = plan::plan(&view);
+        let plan = if self.cx.is_disabled() { plan.only_deletions(&view) } else { plan };
         let View { claims, volumes: by_name, .. } = view;
         for (key, why) in plan.warnings.iter().filter(|(key, why)| self.warnings.get(key) != Some(why)) {
             self.cx.warning(&*claims[key], "SnapshotFailed", why.clone());

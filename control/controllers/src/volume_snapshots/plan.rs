@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::json::is_terminating;
 use corten_api::local_volume::{self, DRIVER, MAX_SNAPSHOTS, Request};
 use corten_base::Timestamp;
 use corten_client::Key;
 
-use super::api::{Kind, Write};
+use super::api::{Change, Kind, Write};
 use super::view::View;
 use super::{contents, schedule, snapshots};
 
@@ -21,6 +22,17 @@ pub(super) struct Plan {
     pub(super) warnings: BTreeMap<Key, String>,
     /// When the next scheduled snapshot is due.
     pub(super) next: Option<Timestamp>,
+}
+
+impl Plan {
+    /// Returns the part that finishes deletions, which is all that a disabled controller does.
+    pub(super) fn only_deletions(mut self, view: &View<'_>) -> Self {
+        self.writes.retain(|Write { kind, key, change, .. }| {
+            matches!((kind, change), (Kind::Content, Change::Delete))
+                || view.get(*kind, &key.namespace, &key.name).is_some_and(is_terminating)
+        });
+        Self { writes: self.writes, requests: self.requests, ..Self::default() }
+    }
 }
 
 pub(super) fn plan(view: &View<'_>) -> Plan {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use corten_api::api::apps::v1::{Deployment, ReplicaSet};
-use corten_api::api::core::v1::{ConfigMap, Event, Pod, Secret};
+use corten_api::api::core::v1::{ConfigMap, Event, Pod, Secret, ServiceAccount};
 use corten_testkit::Cluster;
 use kube::api::{DeleteParams, PropagationPolicy};
 use serde_json::{Value, json};
@@ -167,4 +167,23 @@ async fn invalid_owner_reference_does_not_affect_valid_ones() -> Result<()> {
     cluster.advance(std::time::Duration::from_secs(5)).await;
     ensure!(cluster.api::<ConfigMap>("default").get_opt("dependent").await?.is_some(), "its owner is there");
     Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_account_loses_its_reference_to_a_deleted_token() -> Result<()> {
+    let cluster = Cluster::in_process(0).await?;
+    let account = json!({"metadata": {"name": "ci"}, "secrets": [{"name": "token"}, {"name": "other"}]});
+    cluster.create::<ServiceAccount>("default", account).await?;
+    let metadata = json!({"name": "token", "annotations": {"kubernetes.io/service-account.name": "ci"}});
+    cluster
+        .create::<Secret>("default", json!({"metadata": metadata, "type": "kubernetes.io/service-account-token"}))
+        .await?;
+    cluster.api::<Secret>("default").delete("token", &Default::default()).await?;
+    cluster
+        .eventually("the reference is gone", async || {
+            let secrets = json!(cluster.api::<ServiceAccount>("default").get("ci").await?.secrets);
+            ensure!(secrets == json!([{"name": "other"}]), "{secrets}");
+            Ok(())
+        })
+        .await
 }

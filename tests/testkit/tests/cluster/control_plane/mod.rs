@@ -10,6 +10,7 @@ mod dynamic_kinds;
 mod election;
 mod endpoints;
 mod garbage;
+mod handover;
 mod helpers;
 mod jobs;
 mod load_balancers;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use corten_api::api::core::v1::{Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use corten_api::api::apps::v1::StatefulSet;
+use corten_api::api::core::v1::{ConfigMap, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use corten_api::api::storage::v1::{StorageClass, VolumeAttachment};
 use corten_testkit::Cluster;
 use kube::Api;
@@ -335,5 +336,44 @@ async fn csi_volume_is_attached_to_one_node_at_a_time() -> Result<()> {
     ensure!(message.starts_with("Multi-Attach error for volume \"disk\""), "{message}");
     cluster.api::<Pod>("default").delete("one", &Default::default()).await?;
     attached_to("node-2").await?;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_whose_selected_node_does_not_exist_gets_another() -> Result<()> {
+    let cluster = Cluster::in_process(1).await?;
+    let mut imported = claim("data");
+    imported["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "old-node"});
+    let pod = json!({"metadata": {"name": "p"}, "spec": {
+        "containers": [{"name": "c", "image": "web:1"}],
+        "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}],
+    }});
+    cluster.create::<Pod>("default", pod).await?;
+    cluster.create::<PersistentVolumeClaim>("default", imported).await?;
+    claim_is(&cluster, "default", "data", "Bound").await?;
+    let message = wait_for_event(&cluster, "data", "SelectedNodeNotFound").await?;
+    ensure!(message.contains("old-node"), "{message}");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stateful_set_becomes_the_last_owner_of_its_claim() -> Result<()> {
+    let cluster = Cluster::in_process(1).await?;
+    let other = cluster.create::<ConfigMap>("default", json!({"metadata": {"name": "other"}})).await?;
+    let mut owned = claim("data-db-0");
+    owned["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "other", "uid": other.metadata.uid}]);
+    cluster.create::<PersistentVolumeClaim>("default", owned).await?;
+    let mut set = json!({"metadata": {"name": "db"}, "spec": super::helpers::deployment("db", 1, "db:1")["spec"]});
+    set["spec"]["volumeClaimTemplates"] = json!([claim("data")]);
+    cluster.create::<StatefulSet>("default", set).await?;
+    for (policy, expected) in [("Delete", &["other", "db"][..]), ("Retain", &["other"])] {
+        let patch = json!({"spec": {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": policy}}});
+        cluster.patch::<StatefulSet>("default", "db", patch).await?;
+        cluster.advance(Duration::from_secs(5)).await;
+        let claim = cluster.api::<PersistentVolumeClaim>("default").get("data-db-0").await?;
+        let owners = Vec::from_iter(claim.metadata.owner_references.into_iter().flatten().map(|owner| owner.name));
+        ensure!(owners == expected, "{owners:?}");
+    }
     Ok(())
 }

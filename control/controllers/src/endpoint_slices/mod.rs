@@ -3,7 +3,9 @@
 //! Spec: <https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/>
 //! Invariant: touches only slices that carry its own managed-by label.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+mod topology;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +15,12 @@ use corten_api::api::discovery::v1::{
 };
 use corten_api::ip_family::IpFamily;
 use corten_api::meta::ObjectMeta;
-use corten_client::{Informer, Key, Next};
+use corten_client::{Index, Informer, Key, Next};
 use kube::ResourceExt;
 
+use self::topology::{Capacities, zone};
 use crate::context::{Context, Error, pace};
+use crate::event::Event;
 use crate::managed_slices::{MANAGED_BY, ManagedSlices, Plan, SERVICE_NAME};
 use crate::owners;
 use crate::services::{
@@ -25,11 +29,15 @@ use crate::services::{
 
 const MANAGER: &str = "endpointslice-controller.k8s.io";
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
-/// Node label with its zone.
-const ZONE: &str = "topology.kubernetes.io/zone";
 const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 /// Requeue delay when a pod's node is missing from the cache.
 const MISSING_NODE_RETRY: Duration = Duration::from_secs(10);
+
+/// The Services with topology aware routing, under an empty value.
+static TOPOLOGY_AWARE: Index<Service> = Index {
+    name: "topology-aware",
+    values: |service| topology::is_enabled(service).then(String::new).into_iter().collect(),
+};
 
 pub(crate) async fn run(cx: Context) {
     let (services, pods) = (cx.informers.get::<Service>(), cx.informers.get::<Pod>());
@@ -39,6 +47,9 @@ pub(crate) async fn run(cx: Context) {
     nodes.on_change(move |old, new| {
         if old.zip(new).is_some_and(|(old, new)| zone(old) != zone(new)) {
             service_cache.list().iter().for_each(|service| queue.add(Key::from_object(&**service)));
+        } else if old.and_then(topology::capacity) != new.and_then(topology::capacity) {
+            let services = service_cache.indexed_keys(&TOPOLOGY_AWARE, "");
+            services.into_iter().for_each(|service| queue.add(service));
         }
     });
     tokio::join!(services.synced(), pods.synced(), slices.synced(), nodes.synced());
@@ -54,25 +65,23 @@ struct Caches {
     nodes: Informer<Node>,
 }
 
-fn zone(node: &Node) -> Option<&String> {
-    node.labels().get(ZONE).filter(|zone| !zone.is_empty())
-}
-
-/// `zone_of` returns the zone of a node.
+/// `zone_of` returns the zone of a node. `capacities` matter only with topology aware routing.
 fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
     existing: &[Arc<EndpointSlice>],
     zone_of: impl Fn(&str) -> Option<String>,
+    capacities: &Capacities,
 ) -> Plan {
     let families = IpFamily::of_service(service);
     let mut plan = Plan::default();
     for &family in families {
         let own: Vec<_> = existing.iter().filter(|slice| slice.address_type == family.name()).cloned().collect();
-        let Some(part) = plan_family(service, family, pods, &own, &zone_of) else { return plan };
+        let Some(part) = plan_family(service, family, pods, &own, &zone_of, capacities) else { return plan };
         plan.create.extend(part.create);
         plan.update.extend(part.update);
         plan.delete.extend(part.delete);
+        plan.events.extend(part.events);
     }
     let is_released = |slice: &&Arc<EndpointSlice>| families.iter().all(|family| slice.address_type != family.name());
     plan.delete.extend(existing.iter().filter(is_released).map(|slice| slice.name_any()));
@@ -86,10 +95,26 @@ fn plan_family(
     pods: &[Arc<Pod>],
     existing: &[Arc<EndpointSlice>],
     zone_of: impl Fn(&str) -> Option<String>,
+    capacities: &Capacities,
 ) -> Option<Plan> {
     let mut groups = backends(service, family, pods)?;
-    let endpoint = |backend: &Backend| endpoint(service, backend, backend.node.as_deref().and_then(&zone_of));
+    let zone_of = |backend: &Backend| backend.node.as_deref().and_then(&zone_of);
     let mut plan = Plan::default();
+    let allocated = topology::is_enabled(service).then(|| {
+        let ready = Vec::from_iter(groups.values().flatten().filter(|backend| backend.ready));
+        let zones = topology::allocate(ready.iter().map(|backend| zone_of(backend)).collect(), capacities);
+        plan.events.extend(topology_event(zones.as_ref().err(), family, existing));
+        let addresses = ready.iter().map(|backend| backend.ip.clone());
+        addresses.zip(zones.unwrap_or_default()).collect::<HashMap<_, _>>()
+    });
+    let endpoint = |backend: &Backend| {
+        let zone = zone_of(backend);
+        let hints = match &allocated {
+            Some(zones) => hints(None, zones.get(&backend.ip)),
+            None => distribution_hints(service, backend, zone.as_ref()),
+        };
+        endpoint(backend, zone, hints)
+    };
     if groups.is_empty() {
         // A placeholder slice shows that the Service was reconciled and has no endpoints.
         groups.insert(Vec::new(), Vec::new());
@@ -155,9 +180,19 @@ fn published_addresses(slices: &[Arc<EndpointSlice>]) -> HashSet<(&str, bool)> {
         .collect()
 }
 
-fn endpoint(service: &Service, backend: &Backend, zone: Option<String>) -> Endpoint {
+/// Returns the event that says why topology aware routing has no effect, or that it now has one.
+fn topology_event(obstacle: Option<&String>, family: IpFamily, existing: &[Arc<EndpointSlice>]) -> Option<Event> {
+    let message = |text: &str| format!("{text}, addressType: {}", family.name());
+    if let Some(obstacle) = obstacle {
+        return Some(Event::warning("TopologyAwareHintsDisabled", message(obstacle)));
+    }
+    let is_new = existing.iter().flat_map(|slice| slice.endpoints.iter().flatten()).all(|it| it.hints.is_none());
+    is_new.then(|| Event::normal("TopologyAwareHintsEnabled", message("Topology Aware Hints has been enabled")))
+}
+
+fn endpoint(backend: &Backend, zone: Option<String>, hints: Option<EndpointHints>) -> Endpoint {
     Endpoint {
-        hints: hints(service, backend, zone.as_ref()),
+        hints,
         zone,
         addresses: vec![backend.ip.clone()],
         conditions: Some(EndpointConditions {
@@ -173,9 +208,12 @@ fn endpoint(service: &Service, backend: &Backend, zone: Option<String>) -> Endpo
 }
 
 /// Returns the topology hints of an endpoint, if the Service sets `trafficDistribution`.
-fn hints(service: &Service, backend: &Backend, zone: Option<&String>) -> Option<EndpointHints> {
+fn distribution_hints(service: &Service, backend: &Backend, zone: Option<&String>) -> Option<EndpointHints> {
     let distribution = service.spec.as_ref()?.traffic_distribution.as_ref().filter(|_| backend.ready)?;
-    let node = backend.node.as_ref().filter(|_| distribution == "PreferSameNode");
+    hints(backend.node.as_ref().filter(|_| distribution == "PreferSameNode"), zone)
+}
+
+fn hints(node: Option<&String>, zone: Option<&String>) -> Option<EndpointHints> {
     (zone.is_some() || node.is_some()).then(|| EndpointHints {
         for_nodes: node.map(|name| vec![ForNode { name: name.clone() }]),
         for_zones: zone.map(|name| vec![ForZone { name: name.clone() }]),
@@ -228,8 +266,11 @@ async fn sync(cx: Context, caches: Caches, key: Key) -> Result<Next, Error> {
     };
     let zone_of = |node: &str| nodes.get("", node).and_then(|node| zone(&node).cloned());
     let pods = selected_pods(&service, &pods);
-    let plan = plan(&service, &pods, &slices.for_service(&key), zone_of);
+    let capacities =
+        if topology::is_enabled(&service) { topology::capacities(&nodes.list()) } else { Capacities::new() };
+    let plan = plan(&service, &pods, &slices.for_service(&key), zone_of, &capacities);
     slices.execute(&cx, &key.namespace, &plan).await?;
+    plan.events.iter().for_each(|event| cx.emit(&*service, event));
     let has_missing_node = |pod: &Arc<Pod>| {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
         node.is_some_and(|node| nodes.get("", node).is_none())
@@ -270,6 +311,15 @@ mod tests {
             slice.metadata.name.get_or_insert_with(|| format!("web-{index}"));
         }
         slices.into_iter().map(Arc::new).collect()
+    }
+
+    fn plan(
+        service: &Service,
+        pods: &[Arc<Pod>],
+        existing: &[Arc<EndpointSlice>],
+        zone_of: impl Fn(&str) -> Option<String>,
+    ) -> Plan {
+        super::plan(service, pods, existing, zone_of, &Capacities::new())
     }
 
     fn no_zone(_node: &str) -> Option<String> {
@@ -340,13 +390,13 @@ mod tests {
     fn slice_holds_at_most_100_endpoints() {
         let service = service(json!(8080));
         let pods: Vec<Arc<Pod>> = (0..250).map(|number| pod(number, true, false)).collect();
-        let plan = super::plan(&service, &pods, &[], no_zone);
+        let plan = plan(&service, &pods, &[], no_zone);
         let mut sizes: Vec<usize> =
             plan.create.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).collect();
         sizes.sort_unstable();
         assert_eq!(sizes, [50, 100, 100]);
         let existing = named(plan.create);
-        let none = super::plan(&service, &[], &existing, no_zone);
+        let none = self::plan(&service, &[], &existing, no_zone);
         assert_eq!(none.create.len() + none.update.len(), 1, "one empty slice stays");
     }
 
