@@ -16,6 +16,9 @@ use crate::snapshot::{Lookup, has_labels, selector};
 
 /// The most label sets that are compared with a selector that matches nothing.
 const MAX_CANDIDATES: usize = 200;
+/// The conditions in which the built-in load balancer reports its problems.
+const PENDING: &str = "corten.dev/LoadBalancerPending";
+const UNENFORCED: &str = "corten.dev/RestrictionNotEnforced";
 
 pub(super) fn examine<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
     // Each node answers on the address of the cluster's DNS Service itself.
@@ -33,7 +36,9 @@ pub(super) fn examine<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
     // With `externalTrafficPolicy: Local`, a missing address follows from missing endpoints.
     let lacks_endpoints = diagnosis.has_errors() || diagnosis.findings.iter().any(|it| it.object.kind != "Pod");
 
-    if service.as_service().is_type("LoadBalancer") && !service.as_service().has_address && !lacks_endpoints {
+    if let Some(finding) = restriction(service) {
+        diagnosis.findings.push(finding);
+    } else if service.as_service().is_type("LoadBalancer") && !service.as_service().has_address && !lacks_endpoints {
         diagnosis.is_progressing = true;
         diagnosis.findings.extend((cx.since(service.created) >= STUCK_SECONDS).then(|| {
             Finding::new(Cause::LoadBalancerPending, service, "The Service has no external address.")
@@ -43,6 +48,22 @@ pub(super) fn examine<'a>(cx: &Context<'a>, service: &'a Object) -> Diagnosis {
         }));
     }
     diagnosis
+}
+
+/// Reports a restriction of a load balancer's clients that cannot be enforced.
+fn restriction(service: &Object) -> Option<Finding> {
+    let finding = if service.condition(PENDING).reason == "LoadBalancerRestricted" {
+        let summary = "The Service gets no external address, because a restriction of its clients cannot be enforced.";
+        Finding::new(Cause::LoadBalancerPending, service, summary).with_condition(service.condition(PENDING))
+    } else if service.has_condition(UNENFORCED) {
+        let summary = "The load balancer does not enforce a restriction of its clients.";
+        Finding::new(Cause::SuspectSetting, service, summary).warning().with_condition(service.condition(UNENFORCED))
+    } else {
+        return None;
+    };
+    let spec = r#"{"spec":{"loadBalancerSourceRanges":["CIDR"]}}"#;
+    let patch = kubectl(service, format!("patch {} -p '{spec}'", text::name(service)));
+    Some(finding.next(format!("List the permitted clients: {patch}. To admit everyone, remove the annotation.")))
 }
 
 /// Examines the backend of a route, which needs no external address, and no port but its own.

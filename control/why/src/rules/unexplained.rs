@@ -7,7 +7,7 @@ use crate::object::{Event, Object, RECENT_SECONDS, is_negative};
 use crate::report::{Cause, Finding};
 
 /// Warnings of built-in kinds whose problem a rule finds for as long as it lasts.
-const COVERED: [&str; 28] = [
+const COVERED: [&str; 30] = [
     "BackOff",
     "ErrImageNeverPull",
     "Failed",
@@ -24,11 +24,13 @@ const COVERED: [&str; 28] = [
     "FailedScheduling",
     "FailedToRetrieveImagePullSecret",
     "InspectFailed",
+    "LoadBalancerRestricted",
     "NodeNotReady",
     "NotReplaced",
     "ProvisioningFailed",
     "Replacing",
     "ReplicaFailed",
+    "RestrictionNotEnforced",
     "Unhealthy",
     "VolumeAlmostFull",
     "VolumeFailover",
@@ -38,7 +40,7 @@ const COVERED: [&str; 28] = [
     "VolumeUnavailable",
 ];
 /// Warnings of built-in kinds about something that works, or is repaired at once.
-const HARMLESS: [&str; 9] = [
+const HARMLESS: [&str; 10] = [
     "ClusterIPNotAllocated",
     "DNSConfigForming",
     "FailedDaemonPod",
@@ -47,6 +49,7 @@ const HARMLESS: [&str; 9] = [
     "ProbeWarning",
     "RecreatingFailedPod",
     "TooManyMissedTimes",
+    "TopologyAwareHintsDisabled",
     "UnexpectedJob",
 ];
 
@@ -82,12 +85,33 @@ fn event(cx: &Context<'_>, object: &Object) -> Option<Finding> {
     let is_from_itself = |event: &Event| object.kind() == NODE && event.reporter() == "kubelet";
     let event = current.find(|event| !is_known(event.reason.as_str()) && !is_from_itself(event))?;
     let mut normal = cx.normal_events(object)?.iter();
-    if normal.any(|normal| normal.time() >= event.time() && normal.reporter() == event.reporter()) {
+    // A controller reports a conflict within a second of the write that was undone, and of that write's event.
+    let controller = event.reporter().strip_suffix("-controller").filter(|_| event.reason == "ControllerConflict");
+    let is_later =
+        |normal: &Event| normal.time() > event.time() || (normal.time() == event.time() && controller.is_none());
+    if normal.any(|normal| is_later(normal) && normal.reporter() == event.reporter()) {
         return None;
+    }
+    if let Some(controller) = controller {
+        return Some(conflict(object, event, controller));
     }
     let summary = format!("The {} has a Warning event: {}.", object.resource.kind, event.reason);
     let finding = Finding::new(Cause::WarningEvent, object, summary).warning().with_event(Some(event));
     Some(finding.next(format!("Correct what the event names; {} shows its source.", text::describe(object))))
+}
+
+fn conflict(object: &Object, event: &Event, controller: &str) -> Finding {
+    let controller = text::word(controller);
+    let summary = format!("Another writer keeps undoing the changes of the built-in controller {controller:?}.");
+    let show = text::kubectl(object, format!("get {} -o yaml --show-managed-fields", text::name(object)));
+    Finding::new(Cause::WarningEvent, object, summary)
+        .warning()
+        .with_event(Some(event))
+        .next(format!("Find that writer with {show}, and stop it."))
+        .next(format!(
+            "If it should replace the built-in controller, run `corten config set disable-controllers {controller}`, \
+             adding any names that the option already has."
+        ))
 }
 
 /// Returns when the object last reached a good state.

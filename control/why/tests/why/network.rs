@@ -75,3 +75,36 @@ async fn a_route_needs_no_external_address_or_other_port_of_its_backend() {
     check(&[ingress, unused, &pod("", READY), LISTENING], "Healthy").await;
     check(&[ingress, service, &pod("", READY), LISTENING], "Healthy").await;
 }
+
+#[tokio::test]
+async fn a_restriction_that_is_not_enforced_is_reported() {
+    let service = |status: &str| {
+        format!(
+            "Service s spec: {{type: LoadBalancer, selector: {{app: web}}, ports: [{{port: 8080}}]}}, status: {{{status}}}"
+        )
+    };
+    let pending = service(
+        "conditions: [{type: corten.dev/LoadBalancerPending, status: 'True', reason: LoadBalancerRestricted, \
+         message: m, lastTransitionTime: $60}]",
+    );
+    let report = crate::api::examine(&[&pending, &pod("", READY), LISTENING]).await;
+    assert!(report.items[0].findings[0].next_step.contains("loadBalancerSourceRanges"), "{report:#?}");
+    let open = service(
+        "loadBalancer: {ingress: [{ip: 192.0.2.1}]}, conditions: [{type: corten.dev/RestrictionNotEnforced, \
+         status: 'True', reason: r, message: m, lastTransitionTime: $60}]",
+    );
+    check(&[&open, &pod("", READY), LISTENING], "SuspectSetting?").await;
+}
+
+#[tokio::test]
+async fn a_conflict_of_controllers_names_the_option_until_it_is_set() {
+    let service = "Service s spec: {selector: {app: web}, ports: [{port: 8080}]}";
+    let event = |reason, age| crate::event("s", reason, "m", age) + ", source: {component: service-controller}";
+    let (ready, conflict) = (pod("", READY), event("ControllerConflict", 60));
+    let undone = event("UpdatedLoadBalancer", 60) + ", type: Normal";
+    let report = crate::api::examine(&[service, &ready, LISTENING, &conflict, &undone]).await;
+    let step = &report.items[0].findings[0].next_step;
+    assert!(step.contains("`corten config set disable-controllers service`"), "{report:#?}");
+    let disabled = event("ControllerDisabled", 30) + ", type: Normal";
+    check(&[service, &ready, LISTENING, &conflict, &disabled], "Healthy").await;
+}

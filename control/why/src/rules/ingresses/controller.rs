@@ -27,6 +27,9 @@ pub(super) fn add_problems(cx: &Context<'_>, object: &Object, diagnosis: &mut Di
             "BackendNotFound" => refusal(Cause::IngressBackendMissing, "The ingress proxy cannot use a backend."),
             "NoIngressClass" => without_class(object, event),
             "UnsupportedPassword" => refusal(Cause::IngressNotServed, "Some users cannot sign in.").warning(),
+            "RestrictionNotEnforced" => {
+                refusal(Cause::SuspectSetting, "It is open to everyone, although an annotation restricts it.").warning()
+            }
             "CertificateExpiring" => expiring(object, event).with_event(Some(event)).with_event(failed_order),
             "CertificateExpired" | "CertificateMismatch" | "InvalidCertificateRef" => {
                 // A certificate may still be being issued.
