@@ -61,6 +61,7 @@ impl Controller {
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let sources = Sources::new(self.informers.clone());
+            sources.inputs.lock().started = self.clock.now();
             tokio::join!(sources.watch_routes(), self.keep_planning(&sources));
         })
     }

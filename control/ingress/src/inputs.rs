@@ -10,9 +10,11 @@ use corten_api::api::core::v1 as core;
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_api::ip_family::IpFamily;
 use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, INGRESS_ERROR_ANNOTATION, ingress_ports};
+use corten_base::Timestamp;
 use corten_client::Key;
 use kube::ResourceExt;
 
+use crate::annotations::restricts_backend;
 use crate::metadata::Kind;
 use crate::object::{Object, Objects};
 use crate::secret::Secret;
@@ -31,6 +33,8 @@ pub(crate) struct Inputs {
     pub(crate) objects: BTreeMap<Kind, Objects>,
     pub(crate) cluster: Cluster,
     pub(crate) provider_errors: ProviderErrors,
+    /// When this server's controller started.
+    pub(crate) started: Timestamp,
 }
 
 /// The objects that routes refer to. They are watched only while a route exists.
@@ -57,6 +61,8 @@ pub(crate) struct Service {
     pub(crate) external_name: Option<String>,
     /// Its [`AUTH_NAMESPACES_ANNOTATION`] and [`BACKEND_NAMESPACES_ANNOTATION`], each with its value.
     consents: Vec<(&'static str, String)>,
+    /// An annotation with which another ingress controller would restrict its clients, and its own creation time.
+    pub(crate) restriction: Option<(String, Timestamp)>,
     /// Whether it needs the built-in load balancer.
     pub(crate) is_balanced: bool,
     /// Its load balancer addresses and external IPs.
@@ -196,7 +202,10 @@ fn service(service: &core::Service) -> Option<Service> {
         number: port.port as u16,
         app_protocol: port.app_protocol.clone().unwrap_or_default(),
     });
+    let restriction = service.annotations().iter().find(|(key, value)| restricts_backend(key, value));
     Some(Service {
+        restriction: restriction
+            .map(|(key, _)| (key.clone(), service.creation_timestamp().map_or(Timestamp::MAX, |it| it.0))),
         cluster_ip: spec.cluster_ip.as_ref().and_then(|address| address.parse().ok()),
         external_name: spec.external_name.clone().filter(|_| spec.type_.as_deref() == Some("ExternalName")),
         consents: [AUTH_NAMESPACES_ANNOTATION, BACKEND_NAMESPACES_ANNOTATION]

@@ -1,6 +1,7 @@
 //! The annotations of Ingresses, routes and Gateways. Pure.
 //!
-//! Invariant: an annotation that could restrict access is either applied, or makes the route invalid.
+//! Invariant: an annotation that could restrict access is either applied, or makes the route invalid. For the
+//! restrictions of a provider's load balancer, `plan::ingress_restrictions` decides that.
 
 mod access;
 mod canary;
@@ -20,6 +21,7 @@ pub(crate) use access::PasswordSource;
 pub(crate) use canary::Canary;
 use reader::Reader;
 pub(crate) use traffic::TlsOptions;
+pub(crate) use unsupported::restricts_backend;
 pub(crate) use values::{header_name, header_template, header_value};
 
 /// These make cert-manager issue the certificates of an object.
@@ -53,6 +55,8 @@ pub(crate) struct Options {
     pub(crate) canary: Option<Canary>,
     /// Why the object must not be served.
     pub(crate) errors: Vec<String>,
+    /// A key that makes a provider's load balancer private, or gives it a firewall.
+    pub(crate) restriction: Option<String>,
     /// The keys that have no effect.
     pub(crate) ignored: Vec<String>,
     /// The size that the values add to each rule.
@@ -78,6 +82,9 @@ impl Options {
             options.read_paths(&mut reader, &mut route);
             options.read_hosts(&mut reader, &route);
             options.read_config_maps(&mut reader, &route, &metadata.namespace);
+            let mut all = metadata.annotations.iter();
+            options.restriction =
+                all.find(|(key, value)| unsupported::restricts_balancer(key, value)).map(|(key, _)| key.clone());
             options.canary = Canary::read(&mut reader);
             route.cors = traffic::cors(&mut reader);
             options.redirect = snippet::read(&mut reader, &mut route).or(options.redirect);

@@ -32,7 +32,7 @@ impl<'a> Reader<'a> {
             let (domain, name) = key.split_once('/').unwrap_or(("", key));
             let name = SYNONYMS.iter().find(|(other, _)| *other == name).map_or(name, |(_, name)| name);
             let value = value.trim();
-            if domain == OWN_DOMAIN || domain == NGINX_DOMAIN || key == ALLOW_HTTP_KEY {
+            if is_supported(domain) || key == ALLOW_HTTP_KEY {
                 reader.add(name, key, value);
             } else if unsupported::is_for_a_proxy(domain, name) {
                 reader.foreign.push((name, key, value));
@@ -96,6 +96,11 @@ impl<'a> Reader<'a> {
         }
         (errors, ignored)
     }
+}
+
+/// Whether the proxy reads the annotations of this domain.
+pub(super) fn is_supported(domain: &str) -> bool {
+    domain == OWN_DOMAIN || domain == NGINX_DOMAIN
 }
 
 fn describe(key: &str, value: &str, why: &str) -> String {

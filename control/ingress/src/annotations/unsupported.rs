@@ -64,6 +64,31 @@ const TABLE: &[(&str, &[&str], Effect)] = {
 const ACCESS_WORDS: &str = "allow auth blacklist block cidrs deny filter jwt middleware modsecurity oidc passthrough \
     plugin polic proxy-ssl satisfy snippet whitelist";
 
+/// The words that mark a load balancer as private, in a name or as a value.
+const PRIVATE_WORDS: [&str; 3] = ["internal", "intranet", "private"];
+/// The words of a name that puts a provider's firewall or sign-in in front of the backends.
+const FIREWALL_WORDS: [&str; 5] = ["acl", "backend-config", "firewall", "security-group", "waf"];
+
+/// Whether an annotation of an Ingress tells a provider's load balancer to keep some clients out.
+pub(super) fn restricts_balancer(key: &str, value: &str) -> bool {
+    let (domain, name) = key.split_once('/').unwrap_or(("", key));
+    let (words, value) = (format!("-{}-", name.replace('.', "-")), value.trim().to_ascii_lowercase());
+    let is_foreign =
+        PROXIES.iter().chain(&["google", "gke"]).any(|part| domain.contains(part)) || name.starts_with("elb.");
+    is_foreign
+        && !super::reader::is_supported(domain)
+        && !["", "false", "off"].contains(&&*value)
+        && (PRIVATE_WORDS.contains(&&*value)
+            || PRIVATE_WORDS.iter().chain(&FIREWALL_WORDS).any(|word| words.contains(&format!("-{word}-"))))
+}
+
+/// Whether an annotation of a Service tells another ingress controller to keep some clients from it.
+pub(crate) fn restricts_backend(key: &str, value: &str) -> bool {
+    let (domain, name) = key.split_once('/').unwrap_or(("", key));
+    let is_foreign = !super::reader::is_supported(domain) && PROXIES.iter().any(|proxy| domain.contains(proxy));
+    name == "backend-config" || (is_foreign && effect(name, value) == Effect::MayRestrict)
+}
+
 /// Whether an annotation without one of the supported prefixes is meant for some ingress controller.
 pub(super) fn is_for_a_proxy(domain: &str, name: &str) -> bool {
     PROXIES.iter().any(|proxy| domain.contains(proxy))

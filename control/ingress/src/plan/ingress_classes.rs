@@ -119,7 +119,7 @@ fn has_address(ingress: &Object) -> bool {
     !ingress.status["loadBalancer"].list("ingress").is_empty()
 }
 
-fn has_own_status(ingress: &Object) -> bool {
+pub(super) fn has_own_status(ingress: &Object) -> bool {
     has_address(ingress) && ingress.metadata.managed_fields.iter().any(|fields| fields.manager == FIELD_MANAGER)
 }
 

@@ -14,7 +14,10 @@ use super::hosts::{self, ANY_HOST};
 use super::ingress_classes::{self, Origin};
 use super::ingress_hosts::{self, Certificates};
 use super::sites::{self, Candidate};
-use super::{HTTP_PORT, HTTPS_PORT, Planner, Problems, canaries, ingress_headers, ingress_paths, problem, references};
+use super::{
+    HTTP_PORT, HTTPS_PORT, Planner, Problems, canaries, ingress_headers, ingress_paths, ingress_restrictions, problem,
+    references,
+};
 use crate::metadata::Kind;
 use crate::object::{Fields, Object};
 
@@ -119,6 +122,7 @@ impl<'a> Ingress<'a> {
 
     fn route(&mut self, planner: &mut Planner<'a>) -> Result<Arc<Route>, String> {
         let mut route = planner.route(self.object, &mut self.problems)?;
+        self.problems.extend(ingress_restrictions::check(planner, self.object, &route.access)?);
         self.header_bytes = ingress_headers::add(planner, self.object, &mut route, &mut self.problems)?;
         Ok(route)
     }

@@ -15,6 +15,7 @@ mod ingress_classes;
 mod ingress_headers;
 mod ingress_hosts;
 mod ingress_paths;
+mod ingress_restrictions;
 mod ingresses;
 mod references;
 mod route_matches;

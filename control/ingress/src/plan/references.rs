@@ -45,7 +45,7 @@ impl<'a> Planner<'a> {
         Ok(known.and_then(Option::as_ref))
     }
 
-    fn service(&mut self, key: &Key) -> Option<&'a Service> {
+    pub(super) fn service(&mut self, key: &Key) -> Option<&'a Service> {
         self.plan.used_services.insert(key.clone());
         self.inputs.cluster.services.get(key)
     }

@@ -163,6 +163,50 @@ fn invalid_ingresses() {
 }
 
 #[test]
+fn an_ingress_that_was_private_at_its_provider_is_not_opened() {
+    let problems = |annotations: Value, of_service: Value, is_published: bool, started: Timestamp| {
+        let mut ingress = json!({"kind": "Ingress", "metadata": {"namespace": "a", "name": "i", "annotations": annotations},
+            "spec": {"defaultBackend": {"service": {"name": "s", "port": {"number": 80}}}}});
+        if is_published {
+            ingress["metadata"]["managedFields"] = json!([{"manager": crate::names::FIELD_MANAGER}]);
+            ingress["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+        }
+        let service = json!({"kind": "Service", "metadata": {"namespace": "a", "name": "s", "annotations": of_service},
+            "spec": {"ports": [{"port": 80}]}});
+        let inputs = Inputs { started, ..load(&format!("- {ingress}\n- {service}")) };
+        let plan = plan(&inputs, &Config::default(), Timestamp::MAX);
+        let reasons = plan.reports.iter().flat_map(|report| &report.problems).map(|problem| problem.reason);
+        let reasons = Vec::from_iter(reasons.filter(|reason| *reason != "AnnotationIgnored")).join(" ");
+        assert_eq!(plan.table.sites["*:80"].rules[0].action == Action::Refuse, reasons == "RouteRefused");
+        reasons
+    };
+    let (internal, none) = (json!({"alb.ingress.kubernetes.io/scheme": "internal"}), json!({}));
+    let allowing = |range: &str| {
+        let mut annotations = internal.clone();
+        annotations["ingress.corten.dev/allowlist-source-range"] = json!(range);
+        annotations
+    };
+    let protected = json!({"cloud.google.com/backend-config": "{}"});
+    for (annotations, of_service, expected) in [
+        (&internal, &none, "RouteRefused"),
+        (&json!({"appgw.ingress.kubernetes.io/use-private-ip": "true"}), &none, "RouteRefused"),
+        (&json!({"appgw.ingress.kubernetes.io/use-private-ip": "false"}), &none, ""),
+        (&json!({"alb.ingress.kubernetes.io/scheme": "internet-facing"}), &none, ""),
+        (&json!({"nginx.ingress.kubernetes.io/upstream-vhost": "internal"}), &none, ""),
+        (&allowing("10.0.0.0/8"), &protected, ""),
+        (&allowing("0.0.0.0/0"), &none, "RouteRefused"),
+        (&none, &protected, "RouteRefused"),
+        (&none, &json!({"konghq.com/plugins": "key-auth"}), "RouteRefused"),
+        (&none, &json!({"cloud.google.com/neg": "{}", "ingress.corten.dev/auth-namespaces": "*"}), ""),
+    ] {
+        let actual = problems(annotations.clone(), of_service.clone(), false, Timestamp::MAX);
+        assert_eq!(actual, expected, "{annotations} {of_service}");
+    }
+    assert_eq!(problems(internal, none.clone(), true, Timestamp::MAX), "RestrictionNotEnforced", "after an upgrade");
+    assert_eq!(problems(none, protected, true, Timestamp::UNIX_EPOCH), "RouteRefused", "the Service is created later");
+}
+
+#[test]
 fn contested_hosts_and_ports() {
     expect_file!["testdata/conflicts.txt"].assert_eq(&summarize(include_str!("testdata/conflicts.yaml")));
 }
