@@ -64,7 +64,7 @@ fn merge_maps(
         let bad = || PatchError::malformed("invalid patch format of retainKeys");
         let names: HashSet<&str> = retain.as_array().ok_or_else(bad)?.iter().filter_map(Value::as_str).collect();
         let stray = |(key, value): (&String, &Value)| {
-            !value.is_null() && !key.starts_with('$') && !names.contains(key.as_str())
+            !value.is_null() && !is_directive_key(key) && !names.contains(key.as_str())
         };
         if patch.iter().any(stray) {
             return Err(bad());
@@ -82,12 +82,13 @@ fn merge_maps(
     }
     // Remove in one pass, because each single removal would shift all later entries.
     let mut removed: HashSet<&str> = HashSet::new();
-    for (key, change) in patch.iter().filter(|(key, _)| !key.starts_with('$')) {
+    for (key, change) in patch.iter().filter(|(key, _)| !is_directive_key(key)) {
         let (field_type, markers) = field(schema, ty, key);
         if change.is_null() {
             removed.insert(key);
             continue;
         }
+        let order = || patch.get(&format!("{SET_ORDER}{key}"));
         let merged = match (target.get_mut(key).map(Value::take), change) {
             (Some(Value::Object(_)), Value::Object(change)) if markers.is_some_and(|markers| markers.replace) => {
                 let mut new = change.clone();
@@ -97,13 +98,22 @@ fn merge_maps(
             (Some(Value::Object(old)), Value::Object(change)) => {
                 Value::Object(merge_maps(schema, field_type, old, change)?)
             }
-            (_, Value::Object(change)) => Value::Object(merge_maps(schema, field_type, Map::new(), change)?),
-            (old, Value::Array(change)) if markers.is_some_and(|markers| markers.merge) => {
-                let old = if let Some(Value::Array(old)) = old { old } else { Vec::new() };
-                let order = patch.get(&format!("{SET_ORDER}{key}"));
-                Value::Array(merge_lists(schema, field_type, markers, old, change, order)?)
+            (Some(Value::Array(old)), Value::Array(change)) if markers.is_some_and(|markers| markers.merge) => {
+                Value::Array(merge_lists(schema, field_type, markers, old, change, order())?)
             }
-            (_, change) => change.clone(),
+            (Some(Value::Array(_)), Value::Array(_)) => change.clone(),
+            _ => match (as_new_value(change), order()) {
+                (Some(Value::Array(list)), Some(Value::Array(order))) => {
+                    let key = markers.and_then(|markers| markers.merge_key.as_deref());
+                    validate_order(&list, order, key)?;
+                    Value::Array(apply_order(&[], list, order, key)?)
+                }
+                (Some(value), _) => value,
+                (None, _) => {
+                    removed.insert(key);
+                    continue;
+                }
+            },
         };
         target.insert(key.clone(), merged);
     }
@@ -121,6 +131,24 @@ fn merge_maps(
         }
     }
     Ok(target)
+}
+
+fn is_directive_key(key: &str) -> bool {
+    [DIRECTIVE, RETAIN_KEYS].contains(&key) || key.starts_with(SET_ORDER) || key.starts_with(DELETE_FROM)
+}
+
+/// Returns the value that a patch gives to a field that the target lacks. Nothing is merged, so list items may share a
+/// merge key, as the TCP and UDP ports of one number do. Null fields and objects with a `$patch` directive are omitted.
+fn as_new_value(change: &Value) -> Option<Value> {
+    Some(match change {
+        Value::Object(map) if map.contains_key(DIRECTIVE) => return None,
+        Value::Object(map) => {
+            let fields = map.iter().filter(|(key, value)| !value.is_null() && !is_directive_key(key));
+            Value::Object(fields.filter_map(|(key, value)| Some((key.clone(), as_new_value(value)?))).collect())
+        }
+        Value::Array(items) => items.iter().filter_map(as_new_value).collect(),
+        scalar => scalar.clone(),
+    })
 }
 
 fn bad_order() -> PatchError {
@@ -219,18 +247,12 @@ fn merge_by_key(
     for change in changes {
         let Some(fields) = change.as_object() else { continue };
         let Some(identity) = identity(change, Some(key)) else { return Err(no_key(change, key)) };
-        let position = positions.get(&identity).copied();
-        let old = match position.and_then(|at| list.get_mut(at)).map(Value::take) {
-            Some(Value::Object(old)) => old,
-            _ => Map::new(),
-        };
-        let merged = Value::Object(merge_maps(schema, item_type, old, fields)?);
-        match position.and_then(|at| list.get_mut(at)) {
-            Some(slot) => *slot = merged,
-            None => {
-                positions.insert(identity, list.len());
-                list.push(merged);
-            }
+        if let Some(Value::Object(old)) = positions.get(&identity).and_then(|at| list.get_mut(*at)) {
+            *old = merge_maps(schema, item_type, std::mem::take(old), fields)?;
+        } else {
+            // A new item is taken as it is, so the items of its own lists may share a merge key.
+            positions.insert(identity, list.len());
+            list.push(change.clone());
         }
     }
     Ok(list)
@@ -414,6 +436,31 @@ mod tests {
         let names: Vec<&Value> =
             new["spec"]["containers"].as_array().expect("a list").iter().map(|c| &c["name"]).collect();
         assert_eq!(names, ["c", "b", "a"]);
+    }
+
+    #[test]
+    fn new_lists_keep_items_that_share_a_merge_key() {
+        let ports = json!([{"containerPort": 53, "protocol": "TCP"}, {"containerPort": 53, "protocol": "UDP"}]);
+        let order = json!([{"containerPort": 53}, {"containerPort": 53}]);
+        for container in [
+            json!({"name": "a", "ports": ports}),
+            json!({"name": "a", "ports": ports, "$setElementOrder/ports": order}),
+            json!({"name": "new", "ports": ports}),
+        ] {
+            let new = patched(pod(&json!([{"name": "a"}])), &json!({"spec": {"containers": [container]}}));
+            assert_eq!(new.expect("fits")["spec"]["containers"][0]["ports"], ports, "{container}");
+        }
+    }
+
+    #[test]
+    fn new_fields_have_no_nulls_and_no_directives() {
+        let patch = json!({"spec": {
+            "affinity": {"$patch": "delete"},
+            "nodeSelector": {"a": "1", "b": null, "$c": "2"},
+            "volumes": [{"name": "gone", "$patch": "delete"}, {"name": "v", "$retainKeys": ["name"]}],
+        }});
+        let expected = json!({"containers": [], "nodeSelector": {"a": "1", "$c": "2"}, "volumes": [{"name": "v"}]});
+        assert_eq!(patched(pod(&json!([])), &patch).expect("fits")["spec"], expected);
     }
 
     #[test]
