@@ -129,7 +129,9 @@ fn run(
     let last = at.map(|at| managers.entries.remove(at));
     let merged = merge(node, Some(live), config);
     let object = match &last {
-        Some(last) => prune(typed, &merged, &managers, author, &applied_set, last),
+        Some(last) if typed.schema.is_custom() => prune(typed, &merged, &managers, author, &applied_set, last),
+        // Pruning omits the maps that it empties. The second merge restores those that the configuration still has.
+        Some(last) => merge(node, Some(&prune(typed, &merged, &managers, author, &applied_set, last)), config),
         None => merged,
     };
     // An object that is pruned to nothing remains an (empty) object.

@@ -786,3 +786,16 @@ fn malformed_values() -> impl Strategy<Value = Value> {
         ]
     })
 }
+
+#[test]
+fn an_emptied_map_stays_if_the_configuration_has_it() {
+    let full = json!({"spec": {"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{}]}}}}});
+    for (applied, expected) in [
+        (json!({"nodeAffinity": {}}), json!({"nodeAffinity": {}})),
+        (json!({"nodeAffinity": null}), json!({})),
+        (Value::Null, Value::Null),
+    ] {
+        let live = pod().applied("a", full.clone()).applied("a", json!({"spec": {"affinity": applied}}));
+        assert_eq!(live.object.expect("an object")["spec"]["affinity"], expected);
+    }
+}
