@@ -1,7 +1,5 @@
 //! Logs, listening sockets, exec, attach and port-forward, proxied to the kubelet of the pod's node.
 
-use std::collections::BTreeMap;
-
 use corten_api::api::core::v1::{Node, Pod};
 use corten_api::names::Names;
 use corten_api::status::Status;
@@ -37,16 +35,16 @@ pub(crate) async fn logs(
         let min = i64::from(name != "tailLines");
         if let Some(number) = request.query.number(name)?.filter(|number| *number < min) {
             let mut errs = corten_api::field::FieldErrors::default();
-            errs.invalid(name, number, format!("must be greater than or equal to {min}"));
+            errs.invalid(
+                name,
+                number,
+                if min == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" },
+            );
             return Err(Status::invalid(&LOG_OPTIONS, target.name(), &errs));
         }
     }
-    let Some(node) = assigned_node(storage, &pod)? else {
-        let name = pod.metadata.name.as_deref().unwrap_or_default();
-        return Err(Status::bad_request(format!(
-            "container \"{container}\" in pod \"{name}\" is waiting to start: PodScheduled"
-        )));
-    };
+    // As upstream, the log of a pod that is not scheduled is empty.
+    let Some(node) = assigned_node(storage, &pod)? else { return Ok(response::empty(StatusCode::NO_CONTENT)) };
     let path = format!("/containerLogs/{}/{container}{}", pod_path(&pod), query(&request));
     if request.header(UPGRADE).is_some_and(|protocol| protocol.eq_ignore_ascii_case("websocket")) {
         return connect(dialer, request, &node, &path).await;
@@ -135,38 +133,24 @@ fn pod_path(pod: &Pod) -> String {
     format!("{}/{}", part(&pod.metadata.namespace), part(&pod.metadata.name))
 }
 
-/// Selects the container: the requested one, the annotated default, or the only one.
+/// Selects the container: the requested one, the annotated default, or the only regular one.
 fn select_container(pod: &Pod, requested: Option<&str>) -> Result<String, Status> {
     const DEFAULT: &str = "kubectl.kubernetes.io/default-container";
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let spec = pod.spec.clone().unwrap_or_default();
     let regular: Vec<&str> = spec.containers.iter().map(|container| container.name.as_str()).collect();
-    let init: Vec<&str> = spec.init_containers.iter().flatten().map(|container| container.name.as_str()).collect();
-    if let Some(requested) = requested {
-        let mut debug = spec.ephemeral_containers.iter().flatten();
-        let known = regular.contains(&requested)
-            || init.contains(&requested)
-            || debug.any(|container| container.name == requested);
-        return if known {
-            Ok(requested.to_owned())
-        } else {
-            Err(Status::bad_request(format!("container {requested} is not valid for pod {name}")))
-        };
-    }
-    let annotated = pod.metadata.annotations.as_ref().and_then(|all: &BTreeMap<String, String>| all.get(DEFAULT));
-    if let Some(default) = annotated.filter(|default| regular.contains(&default.as_str())) {
-        return Ok(default.clone());
-    }
-    match (regular.as_slice(), init.as_slice()) {
-        ([only], []) => Ok((*only).to_owned()),
-        (_, []) => Err(Status::bad_request(format!(
+    let init = spec.init_containers.iter().flatten().map(|container| container.name.as_str());
+    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| container.name.as_str());
+    let all: Vec<&str> = init.chain(regular.iter().copied()).chain(ephemeral).collect();
+    let annotated = pod.metadata.annotations.as_ref().and_then(|all| all.get(DEFAULT));
+    match (requested, annotated, regular.as_slice()) {
+        (Some(requested), ..) if all.contains(&requested) => Ok(requested.to_owned()),
+        (Some(requested), ..) => Err(Status::bad_request(format!("container {requested} is not valid for pod {name}"))),
+        (None, Some(default), _) if regular.contains(&default.as_str()) => Ok(default.clone()),
+        (None, _, [only]) => Ok((*only).to_owned()),
+        (None, ..) => Err(Status::bad_request(format!(
             "a container name must be specified for pod {name}, choose one of: [{}]",
-            regular.join(" ")
-        ))),
-        _ => Err(Status::bad_request(format!(
-            "a container name must be specified for pod {name}, choose one of: [{}] or one of the init containers: [{}]",
-            regular.join(" "),
-            init.join(" ")
+            all.join(" ")
         ))),
     }
 }
