@@ -212,11 +212,14 @@ impl EventWriter {
     }
 
     pub(crate) fn bookmark(&mut self, revision: Revision, initial_end: bool) {
-        let names = self.kind.names();
-        let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+        let mut metadata = json!({"resourceVersion": revision.to_string()});
         if initial_end {
             metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
+            if self.format.representation == Representation::Table {
+                return self.end_initial_rows(&metadata);
+            }
         }
+        let names = self.kind.names();
         let (version, kind) = match self.format.representation {
             Representation::Object | Representation::Network | Representation::Discovery(_) => {
                 (names.api_version(), names.kind)
@@ -230,6 +233,18 @@ impl EventWriter {
             object["rows"] = json!([]);
         }
         match self.transcode(&version, kind, object.to_string().into()) {
+            Ok(body) => self.write("BOOKMARK", &body),
+            Err(status) => self.error(&status),
+        }
+    }
+
+    /// Writes the bookmark that ends the initial events of a table. A table has no annotations, so the object of its only
+    /// row has this metadata, even if the client asked for rows without objects.
+    fn end_initial_rows(&mut self, metadata: &Value) {
+        let names = self.kind.stored();
+        let object = json!({"apiVersion": names.api_version(), "kind": names.kind, "metadata": metadata});
+        let include = self.include.clone().filter(|include| include != "None");
+        match self.table(&object.to_string().into(), include.as_deref()) {
             Ok(body) => self.write("BOOKMARK", &body),
             Err(status) => self.error(&status),
         }
@@ -267,14 +282,16 @@ impl EventWriter {
                 encode::write_partial(self.format, object, &mut partial)?;
                 Ok(partial.into())
             }
-            Representation::Table => {
-                let (clock, include) = (&self.clock, self.include.as_deref());
-                let columns_sent = std::mem::replace(&mut self.columns_sent, true);
-                let columns = if columns_sent { Value::Null } else { table::columns(&*self.kind) };
-                let objects = std::slice::from_ref(object);
-                table::encode(clock, self.format, &*self.kind, objects, json!({}), include, &columns).map(Bytes::from)
-            }
+            Representation::Table => self.table(object, self.include.clone().as_deref()),
         }
+    }
+
+    /// Encodes a stored object as a table with one row. Only the first table has the column definitions.
+    fn table(&mut self, object: &Bytes, include: Option<&str>) -> Result<Bytes, Status> {
+        let columns_sent = std::mem::replace(&mut self.columns_sent, true);
+        let columns = if columns_sent { Value::Null } else { table::columns(&*self.kind) };
+        let objects = std::slice::from_ref(object);
+        table::encode(&self.clock, self.format, &*self.kind, objects, json!({}), include, &columns).map(Bytes::from)
     }
 
     /// Transcodes JSON to the negotiated encoding.
