@@ -98,6 +98,7 @@ impl Admission {
         is_defaulted: bool,
     ) -> Result<(), Status> {
         self.with_attempt(request, |attempt| {
+            let attempt = &Attempt { is_mutating: true, ..*attempt };
             namespace_lifecycle::check_create(attempt, object)?;
             let names = attempt.names();
             let mut plugins = PLUGINS.iter().filter(|plugin| plugin.mutates(names));
@@ -142,7 +143,7 @@ impl Admission {
         snapshot: &Snapshot,
         mut object: Option<&mut Value>,
     ) -> Result<Charges, Status> {
-        let attempt = Attempt { request, snapshot, admission: self };
+        let attempt = Attempt { request, snapshot, admission: self, is_mutating: false };
         if let Some(object) = object.as_deref_mut().filter(|_| request.writes_spec()) {
             namespace_lifecycle::check_create(&attempt, object)?;
             quota::init_status(&attempt, object);
@@ -152,6 +153,6 @@ impl Admission {
 
     /// Runs `run` on a current snapshot. No snapshot is held across an `await`: the store would have to copy on write.
     fn with_attempt<T>(&self, request: &AdmissionRequest<'_>, run: impl FnOnce(&Attempt<'_>) -> T) -> T {
-        run(&Attempt { request, snapshot: &self.storage.snapshot(), admission: self })
+        run(&Attempt { request, snapshot: &self.storage.snapshot(), admission: self, is_mutating: false })
     }
 }

@@ -40,6 +40,14 @@ pub(super) static INGRESS: DefaultClass = DefaultClass {
     markers: &["ingressclass.kubernetes.io/is-default-class"],
 };
 
+impl DefaultClass {
+    /// Returns the class of an object, if it has one. The legacy annotation takes precedence over the field.
+    pub(super) fn named_by<'a>(&self, object: &'a Value) -> Option<&'a str> {
+        let legacy = object["metadata"]["annotations"][self.legacy_annotation].as_str();
+        legacy.or(object["spec"][self.field].as_str()).filter(|class| !class.is_empty())
+    }
+}
+
 impl Plugin for DefaultClass {
     fn mutates(&self, names: &Names) -> bool {
         is(names, self.group, self.kind)

@@ -56,7 +56,7 @@ fn system_object(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Status>
 /// Users cannot grant permissions that they do not hold.
 fn rbac_escalation(write: &Attempt<'_>, new: Option<&Value>) -> Result<(), Status> {
     let Some(new) = new else { return Ok(()) };
-    escalation::check(&write.admission.authorizer, write.user, write.names(), write.old, new)
+    escalation::check(&write.admission.authorizer, write.user, write.names(), write.path_name, write.old, new)
 }
 
 /// Approving or signing a CertificateSigningRequest requires that verb on its signer.

@@ -5,6 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use corten_api::json::{annotation, text};
 use corten_api::names::Names;
 use corten_api::status::Status;
 use serde_json::{Value, json};
@@ -24,11 +25,17 @@ impl Plugin for LegacyTokens {
     }
 
     fn admit(&self, write: &Attempt<'_>, secret: &mut Value) -> Result<(), Status> {
-        if write.old.is_none() && secret["type"] == SECRET_TYPE { populate(write, secret) } else { Ok(()) }
+        let has_token = |secret: &Value| !text(&secret["data"]["token"]).is_empty();
+        // An update that replaces the Secret with its manifest removes the token.
+        let loses_token = |old: &Value| {
+            has_token(old) && !has_token(secret) && annotation(old, ACCOUNT) == annotation(secret, ACCOUNT)
+        };
+        let needs_token = secret["type"] == SECRET_TYPE && write.old.is_none_or(loses_token);
+        if needs_token { populate(write, secret) } else { Ok(()) }
     }
 }
 
-/// Populates a new token Secret if its ServiceAccount exists.
+/// Populates a token Secret if its ServiceAccount exists.
 fn populate(write: &Attempt<'_>, secret: &mut Value) -> Result<(), Status> {
     let namespace = write.namespace.unwrap_or_default();
     let Some(name) = secret["metadata"]["annotations"][ACCOUNT].as_str().map(str::to_owned) else { return Ok(()) };

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::json::is_terminating;
 use corten_api::names::Names;
 use corten_api::quantity::Quantity;
 use corten_api::status::Status;
@@ -36,7 +37,8 @@ impl Plugin for LimitRanger {
         let claim = write.is("", "PersistentVolumeClaim");
         // An existing pod is revalidated only when it is resized.
         let pod = write.is("", "Pod") && write.old.is_none_or(|old| !same_resources(old, object));
-        if !claim && !pod {
+        // A LimitRange that is newer than an object must not block the removal of its finalizers.
+        if !claim && !pod || write.old.is_some_and(is_terminating) {
             return Ok(());
         }
         for range in write.all("limitranges", write.namespace) {

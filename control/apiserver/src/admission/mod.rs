@@ -15,9 +15,11 @@ mod images;
 mod legacy_tokens;
 mod limit_ranger;
 mod local_volumes;
+mod mountable_secrets;
 mod namespace_lifecycle;
 mod node_restriction;
 mod node_taints;
+mod pod_resize;
 mod pod_resources;
 mod pod_security;
 mod priority;
@@ -51,6 +53,7 @@ pub(crate) use request::{AdmissionOperation, AdmissionRequest, Origin};
 static PLUGINS: &[&dyn Plugin] = &[
     &limit_ranger::LimitRanger,
     &service_account::ServiceAccount,
+    &mountable_secrets::MountableSecrets,
     &node_taints::TaintNodesByCondition,
     &pod_security::PodSecurity,
     &priority::Priority,
@@ -64,6 +67,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &default_class::INGRESS,
     &external_ips::DenyServiceExternalIps,
     &topology_labels::PodTopologyLabels,
+    &pod_resize::PodResizeValidator,
     &legacy_tokens::LegacyTokens,
     &images::ImageIsolation,
 ];
@@ -94,6 +98,7 @@ pub(crate) struct Attempt<'a> {
     request: &'a AdmissionRequest<'a>,
     snapshot: &'a Snapshot,
     admission: &'a Admission,
+    is_mutating: bool,
 }
 
 impl<'a> std::ops::Deref for Attempt<'a> {
@@ -113,8 +118,10 @@ impl Attempt<'_> {
         is(self.names(), group, kind)
     }
 
+    /// Returns a 403 that names the object. As upstream, it has no generated name yet while it is mutated.
     fn forbidden(&self, object: &Value, why: &str) -> Status {
-        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        let field = if self.is_mutating && self.generates_name { "generateName" } else { "name" };
+        let name = object["metadata"][field].as_str().unwrap_or_default();
         Status::forbidden(self.kind.names(), name, why)
     }
 

@@ -2,8 +2,9 @@
 //!
 //! Behaviour: k8s.io/component-helpers/resource of Kubernetes v1.36.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
+use corten_api::json::text;
 use corten_api::quantity::Quantity;
 use serde_json::Value;
 
@@ -29,8 +30,36 @@ pub(super) fn amounts(map: &Value) -> Amounts {
 /// Returns a pod's effective `requests` or `limits` (`field`): the larger of the sum over app and sidecar containers
 /// and the peak during initialization.
 pub(super) fn pod_total(pod: &Value, field: &str) -> Amounts {
+    total_of(pod, field, |container| amounts(&container["resources"][field]))
+}
+
+/// Like [`pod_total`], but a container that is being resized counts with the most that it has or is about to get.
+pub(super) fn held_total(pod: &Value, field: &str) -> Amounts {
+    let is_infeasible = list(&pod["status"], "conditions")
+        .iter()
+        .any(|condition| condition["type"] == "PodResizePending" && condition["reason"] == "Infeasible");
+    let statuses = ["containerStatuses", "initContainerStatuses"].into_iter().flat_map(|of| list(&pod["status"], of));
+    let statuses = statuses.filter(|status| status["resources"].is_object());
+    let mut statuses: HashMap<&str, &Value> = statuses.map(|status| (text(&status["name"]), status)).collect();
+    for container in list(&pod["spec"], "initContainers").iter().filter(|it| it["restartPolicy"] != "Always") {
+        statuses.remove(text(&container["name"]));
+    }
+    total_of(pod, field, |container| {
+        let desired = amounts(&container["resources"][field]);
+        let Some(status) = statuses.get(text(&container["name"])) else { return desired };
+        let mut held = amounts(&status["resources"][field]);
+        if field == "requests" {
+            merge_max(&mut held, &amounts(&status["allocatedResources"]));
+        }
+        if !is_infeasible {
+            merge_max(&mut held, &desired);
+        }
+        held
+    })
+}
+
+fn total_of(pod: &Value, field: &str, container_amounts: impl Fn(&Value) -> Amounts) -> Amounts {
     let spec = &pod["spec"];
-    let container_amounts = |container: &Value| amounts(&container["resources"][field]);
     let mut total = Amounts::new();
     for container in list(spec, "containers") {
         add(&mut total, &container_amounts(container));
@@ -53,9 +82,8 @@ pub(super) fn pod_total(pod: &Value, field: &str) -> Amounts {
     total
 }
 
-/// Returns [`pod_total`] plus the pod overhead. Overhead is added only to limits that are set.
-pub(super) fn with_overhead(pod: &Value, field: &str) -> Amounts {
-    let mut total = pod_total(pod, field);
+/// Adds the pod overhead to a total. Overhead is added only to limits that are set.
+pub(super) fn with_overhead(pod: &Value, field: &str, mut total: Amounts) -> Amounts {
     for (name, value) in amounts(&pod["spec"]["overhead"]) {
         if field == "requests" || total.contains_key(&name) {
             *total.entry(name).or_default() += value;

@@ -60,6 +60,8 @@ pub(crate) struct AdmissionRequest<'a> {
     pub(crate) namespace: Option<&'a str>,
     /// The object's name; for `generateName`, the name generated for this attempt.
     pub(crate) name: &'a str,
+    /// The name in the request path; empty for a POST to a collection.
+    pub(crate) path_name: &'a str,
     /// The stored object, for updates and deletions, and for `eviction` and `token`, which refer to one.
     pub(crate) old: Option<&'a Value>,
     /// Whether `name` was generated.
@@ -92,6 +94,7 @@ impl<'a> AdmissionRequest<'a> {
             subresource,
             namespace,
             name: target.name(),
+            path_name: target.name(),
             old: None,
             generates_name: false,
             managed_fields: None,

@@ -1,5 +1,6 @@
 //! RuntimeClass: applies the class's overhead and scheduling constraints to new pods.
 
+use corten_api::json::text;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use serde_json::Value;
@@ -51,15 +52,32 @@ fn apply_scheduling(scheduling: &Value, spec: &mut Value) -> Result<(), String> 
         if let Some(existing) = spec["nodeSelector"].get(key).filter(|existing| *existing != value) {
             let (value, existing) = (value.as_str().unwrap_or_default(), existing.as_str().unwrap_or_default());
             return Err(format!(
-                "conflict: runtimeClass.Scheduling.NodeSelector[{key}] = {value}; pod.Spec.NodeSelector[{key}] = {existing}"
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {existing}"
             ));
         }
         spec["nodeSelector"][key] = value.clone();
     }
     for toleration in list(scheduling, "tolerations") {
-        if !list(spec, "tolerations").contains(toleration) {
-            append(spec, "tolerations", toleration.clone());
+        if list(spec, "tolerations").iter().any(|existing| covers(existing, toleration)) {
+            continue;
         }
+        if let Some(Value::Array(tolerations)) = spec.get_mut("tolerations") {
+            tolerations.retain(|existing| !covers(toleration, existing));
+        }
+        append(spec, "tolerations", toleration.clone());
     }
     Ok(())
+}
+
+/// Returns whether a toleration makes another one redundant: it tolerates the same taints for at least as long.
+fn covers(wide: &Value, narrow: &Value) -> bool {
+    let same = |field: &str| text(&wide[field]) == text(&narrow[field]);
+    let is_open = |field: &str| text(&wide[field]).is_empty();
+    let seconds = |toleration: &Value| toleration["tolerationSeconds"].as_i64().unwrap_or(i64::MAX);
+    let covers_taints = if wide["operator"] == "Exists" {
+        is_open("key") || same("key")
+    } else {
+        same("key") && same("value") && (same("operator") || is_open("operator") && narrow["operator"] == "Equal")
+    };
+    covers_taints && (is_open("effect") || same("effect")) && seconds(wide) >= seconds(narrow)
 }

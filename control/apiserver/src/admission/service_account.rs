@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_api::json::text;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_store::Store;
@@ -16,6 +17,7 @@ use crate::storage;
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Lifetime of a projected token in seconds; slightly over an hour, as upstream.
 const TOKEN_SECONDS: i64 = 3607;
+const VOLUME_PREFIX: &str = "kube-api-access-";
 const DEFAULT_ACCOUNT: &str = "default";
 /// How long a pod waits for the controller to create the default account of a new namespace; about as long as upstream.
 const DEFAULT_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,7 +78,7 @@ fn validate_mirror_pod(write: &Attempt<'_>, pod: &Value) -> Result<(), Status> {
     } else if !used.secrets.is_empty() {
         "a mirror pod may not reference secrets"
     } else if sources.any(|source| source["serviceAccountToken"].is_object()) {
-        "a mirror pod may not use serviceAccountToken volume projections"
+        "a mirror pod may not use ServiceAccountToken volume projections"
     } else {
         return Ok(());
     };
@@ -109,7 +111,10 @@ fn apply_service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Sta
     if !needed {
         return Ok(());
     }
-    let volume = format!("kube-api-access-{}", suffix(&pod["metadata"]["uid"]));
+    // The copy of a pod has the volume already, and so does a pod to which a webhook has added containers.
+    let mut volumes = list(&pod["spec"], "volumes").iter().map(|volume| text(&volume["name"]));
+    let existing = volumes.find(|name| name.starts_with(VOLUME_PREFIX)).map(str::to_owned);
+    let volume = existing.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", suffix(&pod["metadata"]["uid"])));
     let spec = &mut pod["spec"];
     for list in lists {
         for container in spec[list].as_array_mut().into_iter().flatten().filter(|c| c.is_object() && !mounted(c)) {
@@ -117,8 +122,7 @@ fn apply_service_account(write: &Attempt<'_>, pod: &mut Value) -> Result<(), Sta
             append(container, "volumeMounts", mount);
         }
     }
-    // On reinvocation, only the mounts of added containers are missing.
-    if list(spec, "volumes").iter().any(|existing| existing["name"] == volume) {
+    if existing.is_some() {
         return Ok(());
     }
     let source = json!({

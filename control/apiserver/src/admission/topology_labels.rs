@@ -23,9 +23,7 @@ impl Plugin for PodTopologyLabels {
         let node = pod["spec"]["nodeName"].as_str().filter(|node| write.old.is_none() && !node.is_empty());
         let Some(node) = node else { return Ok(()) };
         for (key, value) in for_node(write.snapshot, node) {
-            if pod["metadata"]["labels"].get(key).is_none() {
-                pod["metadata"]["labels"][key] = value;
-            }
+            pod["metadata"]["labels"][key] = value;
         }
         Ok(())
     }

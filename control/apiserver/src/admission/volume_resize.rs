@@ -5,7 +5,7 @@ use corten_api::status::Status;
 use serde_json::Value;
 
 use super::pod_resources::amount;
-use super::{Attempt, Plugin};
+use super::{Attempt, Plugin, default_class};
 
 pub(super) struct PersistentVolumeClaimResize;
 
@@ -18,7 +18,7 @@ impl Plugin for PersistentVolumeClaimResize {
         if old["status"]["phase"] != "Bound" {
             return Err(write.forbidden(claim, "Only bound persistent volume claims can be expanded"));
         }
-        let class = claim["spec"]["storageClassName"].as_str().unwrap_or_default();
+        let class = default_class::STORAGE.named_by(claim).unwrap_or_default();
         let class = write.find("storageclasses", None, class)?.unwrap_or_default();
         if class["allowVolumeExpansion"] == true {
             return Ok(());

@@ -17,10 +17,12 @@ use crate::identity::Identity;
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// Checks a write of a role or binding for escalation; other kinds pass. `old` is the stored object, if any.
+/// `path_name` is the name in the request's path, which is empty for a POST.
 pub(crate) fn check(
     authorizer: &Authorizer,
     user: &Identity,
     names: &Names,
+    path_name: &str,
     old: Option<&Value>,
     new: &Value,
 ) -> Result<(), Status> {
@@ -35,14 +37,14 @@ pub(crate) fn check(
         name: new["metadata"]["name"].as_str().unwrap_or_default(),
     };
     match names.kind {
-        "Role" | "ClusterRole" => write.check_role(old, new),
+        "Role" | "ClusterRole" => write.check_role(path_name, old, new),
         "RoleBinding" | "ClusterRoleBinding" => write.check_binding(new),
         _ => Ok(()),
     }
 }
 
-/// Returns whether an update changes only owner references and finalizers. These are exempt so that garbage collection
-/// can proceed.
+/// Returns whether an update changes nothing but owner references and finalizers. It grants nothing, and garbage
+/// collection needs it.
 fn only_changes_gc_fields(old: &Value, new: &Value) -> bool {
     let without_gc_fields = |object: &Value| {
         let mut object = object.clone();
@@ -53,7 +55,7 @@ fn only_changes_gc_fields(old: &Value, new: &Value) -> bool {
         }
         object
     };
-    old != new && without_gc_fields(old) == without_gc_fields(new)
+    without_gc_fields(old) == without_gc_fields(new)
 }
 
 /// A write of a role or a binding.
@@ -66,10 +68,8 @@ struct RbacWrite<'a> {
 }
 
 impl RbacWrite<'_> {
-    fn check_role(&self, old: Option<&Value>, new: &Value) -> Result<(), Status> {
-        // As upstream, a create is authorized without a resource name.
-        let name = if old.is_some() { self.name } else { "" };
-        if self.is_allowed("escalate", self.resource, name) {
+    fn check_role(&self, path_name: &str, old: Option<&Value>, new: &Value) -> Result<(), Status> {
+        if self.is_allowed("escalate", self.resource, path_name) {
             return Ok(());
         }
         self.require_held(&rules(new)?)?;

@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::http::negotiate::MEDIA_TYPES;
 use crate::http::request::{Query, Request};
 use crate::http::warnings::Warnings;
+use crate::meta;
 
 /// Parses a body by its content type. `names` are the default API version and kind for a protobuf body.
 pub(crate) fn parse(request: &Request, names: (&str, &str)) -> Result<(Value, StrictErrors), Status> {
@@ -91,8 +92,9 @@ pub(crate) fn stored_object(request: &Request, kind: &dyn AnyKind) -> Result<Val
     if kind.custom().is_none() {
         default_type(&mut value, kind.names());
     }
-    let (value, warnings) = conform_kind(&request.query, kind, value, findings)?;
+    let (mut value, warnings) = conform_kind(&request.query, kind, value, findings)?;
     request.warnings.extend(warnings);
+    request.warnings.extend(meta::remove_duplicate_owners(&mut value, false));
     kind.to_stored(value)
 }
 

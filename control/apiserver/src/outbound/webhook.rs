@@ -25,7 +25,8 @@ impl Outbound {
     ) -> Result<Bytes, CallError> {
         let (host, authority, path) = parse(client_config)?;
         let destination = Destination { host, trust: Trust::from_json(client_config), client_certificate: None };
-        let path = format!("{path}?timeout={}s", timeout.as_millis().div_ceil(1000));
+        // As upstream, a trailing slash is not sent.
+        let path = format!("/{}?timeout={}s", path.trim_matches('/'), timeout.as_millis().div_ceil(1000));
         let failed = |why: &dyn std::fmt::Display| CallError::new(format!("Post \"https://{authority}{path}\": {why}"));
         let limit = 2 * body.len() + MAX_RESPONSE_GROWTH;
         let request = http::Request::post(&path)
@@ -51,7 +52,7 @@ impl Outbound {
 fn parse(client_config: &Value) -> Result<(Host, String, String), CallError> {
     if let Some(service) = ServiceRef::from_json(&client_config["service"]) {
         let authority = format!("{}:{}", service.dns_name(), service.port);
-        let path = client_config["service"]["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/");
+        let path = client_config["service"]["path"].as_str().unwrap_or_default();
         return Ok((Host::Service(service), authority, path.to_owned()));
     }
     let url = client_config["url"].as_str().unwrap_or_default();

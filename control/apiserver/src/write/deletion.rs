@@ -70,12 +70,12 @@ pub(super) fn mark_for_deletion(
     }
     let metadata = meta::metadata(&mut new);
     if !was_marked || shortens {
-        let ends = if was_marked {
-            shortened(&old["metadata"], before.unwrap_or(0), grace)
+        let (ends, grace) = if was_marked {
+            shortened(&old["metadata"], before.unwrap_or(0), grace, now)
         } else {
-            meta::time(now + std::time::Duration::from_secs(grace.unsigned_abs()))
+            (now + std::time::Duration::from_secs(grace.unsigned_abs()), grace)
         };
-        metadata.insert("deletionTimestamp".to_owned(), ends);
+        metadata.insert("deletionTimestamp".to_owned(), meta::time(ends));
         metadata.insert("deletionGracePeriodSeconds".to_owned(), grace.into());
         if metadata.contains_key("generation") && !was_marked {
             let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
@@ -85,7 +85,9 @@ pub(super) fn mark_for_deletion(
     let mut finalizers: Vec<Value> = old["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
     let is_decided = finalizers.iter().any(|finalizer| finalizer == ORPHAN || finalizer == FOREGROUND);
     let by_default = (kind.orphans_dependents() && !is_decided).then_some("Orphan");
-    match options.propagation.as_deref().or(by_default) {
+    // The garbage collector ignores Events, the only objects that expire, and would never remove its finalizer.
+    let policy = if kind.time_to_live().is_some() { Some("Background") } else { options.propagation.as_deref() };
+    match policy.or(by_default) {
         Some(policy @ ("Orphan" | "Foreground")) => {
             let (wanted, other) = if policy == "Orphan" { (ORPHAN, FOREGROUND) } else { (FOREGROUND, ORPHAN) };
             finalizers.retain(|finalizer| finalizer != other);
@@ -109,12 +111,13 @@ pub(super) fn mark_for_deletion(
     (is_forced || !is_removable(kind, &new)).then_some(new)
 }
 
-/// Returns the `deletionTimestamp` for a shortened grace period.
-fn shortened(metadata: &Value, before: i64, grace: i64) -> Value {
+/// Returns the end and the length of a shortened grace period, which counts from the first deletion. One that has
+/// already passed ends now, and leaves the node a second unless the deletion is forced.
+fn shortened(metadata: &Value, before: i64, grace: i64, now: Timestamp) -> (Timestamp, i64) {
     let end: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
     let moved =
         end.and_then(|end| Timestamp::from_second(end.as_second().saturating_sub(before.saturating_sub(grace))).ok());
-    moved.map_or_else(|| metadata["deletionTimestamp"].clone(), meta::time)
+    moved.filter(|moved| *moved >= now).map_or((now, grace.min(1)), |moved| (moved, grace))
 }
 
 /// Whether a terminating object has no finalizers or grace period left.

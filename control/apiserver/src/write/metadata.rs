@@ -29,9 +29,6 @@ pub(super) fn for_create(
     } else {
         metadata.shift_remove("namespace");
     }
-    if metadata.get("resourceVersion").and_then(Value::as_str).is_some_and(|version| !version.is_empty()) {
-        return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
-    }
     let generate = metadata.get("generateName").and_then(Value::as_str).unwrap_or_default().to_owned();
     if metadata.get("name").and_then(Value::as_str).is_none_or(str::is_empty) && !generate.is_empty() {
         metadata.insert("name".to_owned(), meta::generate_name(&generate, storage.random()).into());

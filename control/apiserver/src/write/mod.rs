@@ -28,6 +28,7 @@ mod versions;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use corten_api::json::{is_terminating, text};
 use corten_api::status::Status;
 use corten_base::KeyedMutex;
 use corten_journal::Journal;
@@ -42,6 +43,7 @@ use crate::http::request::Request;
 use crate::http::route::Target;
 use crate::http::warnings::Warnings;
 use crate::identity::Identity;
+use crate::meta;
 use crate::offload::Offload;
 use crate::storage::claims::SnapshotAllocator;
 use crate::storage::{self, Storage};
@@ -145,6 +147,8 @@ enum Outcome {
     Done(Written),
     /// Lost a race. The client gets this status if no attempt is left.
     Conflict(Status),
+    /// The object is too large with its `managedFields`.
+    TooLarge,
 }
 
 /// The write pipeline.
@@ -224,11 +228,11 @@ impl Pipeline {
     // Boxed so that the handlers' futures stay small.
     fn run<'a>(&'a self, write: &'a Write<'a>, intent: Intent<'a>) -> BoxFuture<'a, Result<Written, Status>> {
         async move {
-            let mut attempts = 0;
+            let (mut attempts, mut keeps_managers) = (0, true);
             loop {
                 attempts += 1;
                 let warnings = corten_kinds::Warnings::default();
-                let result = match self.attempt(write, intent, &warnings).await {
+                let result = match self.attempt(write, intent, keeps_managers, &warnings).await {
                     Ok(Outcome::Done(written)) => {
                         tracing::debug!(
                             attempts,
@@ -240,6 +244,10 @@ impl Pipeline {
                     }
                     Ok(Outcome::Conflict(_)) if attempts < MAX_ATTEMPTS => {
                         tracing::debug!(attempts, "write conflicted; retrying");
+                        continue;
+                    }
+                    Ok(Outcome::TooLarge) => {
+                        keeps_managers = false;
                         continue;
                     }
                     Ok(Outcome::Conflict(status)) | Err(status) => Err(status),
@@ -257,6 +265,7 @@ impl Pipeline {
         &self,
         write: &Write<'_>,
         intent: Intent<'_>,
+        keeps_managers: bool,
         warnings: &corten_kinds::Warnings,
     ) -> Result<Outcome, Status> {
         let Prepared { name, stored, mut object, is_defaulted, managers } =
@@ -281,6 +290,9 @@ impl Pipeline {
             unmutated = admission
                 .mutate(&AdmissionRequest { managed_fields, ..request }, object.as_mut(), is_defaulted)
                 .await?;
+            if let Some(object) = &mut object {
+                warnings.extend(meta::remove_duplicate_owners(object, true));
+            }
         }
         let mutated = object.as_ref().filter(|_| unmutated.is_some());
         let mutated_name = mutated.map(|object| metadata::mutated_name(write.target, object)).transpose()?;
@@ -289,7 +301,8 @@ impl Pipeline {
             object = object.map(|object| self.apply_strategy(&request, object)).transpose()?;
             admission.authorize(&request, object.as_ref())?;
         }
-        if let Some(conflict) = self.check_name_is_free(&request, intent)? {
+        let refuses_version = intent.creates_with_version() && !write.dry_run;
+        if !refuses_version && let Some(conflict) = self.check_name_is_free(&request, intent)? {
             return Ok(conflict);
         }
         let requested = unmutated.and_then(|unmutated| self.without_mutations(&request, unmutated, object.as_ref()));
@@ -304,13 +317,19 @@ impl Pipeline {
                 .await?;
             tracing::debug!(name = request.name, changed, "passed admission");
         }
+        // As upstream, admission reports its objections first.
+        if refuses_version {
+            return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
+        }
 
+        // An apply cannot work without the managers, but any other write can.
+        let may_drop_managers = keeps_managers && managers.is_some() && matches!(write.tracking, Tracking::Update(_));
         let change = match (intent, &stored, object) {
             (Intent::Delete(options) | Intent::InternalDelete(options), Some(stored), _) => {
                 self.resolve_deletion(&request, options, stored)?
             }
             (_, _, Some(mut object)) if changed => {
-                managed_fields::put(&mut object, managers);
+                managed_fields::put(&mut object, managers.filter(|_| keeps_managers));
                 if deletion::is_removable(request.kind, &object) {
                     Change::Remove(Some(object))
                 } else {
@@ -319,7 +338,10 @@ impl Pipeline {
             }
             _ => Change::None,
         };
-        self.commit(write, &request, intent, stored.as_ref(), change).await
+        match self.commit(write, &request, intent, stored.as_ref(), change).await {
+            Err(status) if status.code == 413 && may_drop_managers => Ok(Outcome::TooLarge),
+            result => result,
+        }
     }
 
     /// The strategy stage: the kind's defaulting, preparation and validation.
@@ -364,9 +386,18 @@ impl Pipeline {
         request: &AdmissionRequest<'_>,
         intent: Intent<'_>,
     ) -> Result<Option<Outcome>, Status> {
-        let key = || storage::key(request.kind.storage(), request.namespace, request.name);
-        let is_taken = request.creates_object() && self.storage.snapshot().get(&key()).is_some();
-        is_taken.then(|| commit::conflict(request, intent)).transpose()
+        if !request.creates_object() {
+            return Ok(None);
+        }
+        let snapshot = self.storage.snapshot();
+        let key = storage::key(request.kind.storage(), request.namespace, request.name);
+        let Some(existing) = snapshot.get(&key) else { return Ok(None) };
+        commit::conflict(request, intent).map(Some).map_err(|mut status| {
+            if storage::decode(existing).is_ok_and(|existing| is_terminating(&existing)) {
+                status.message.insert_str(0, "object is being deleted: ");
+            }
+            status
+        })
     }
 
     /// The field tracking stage. Returns the new `managedFields`, and whether the write changes anything.
@@ -409,6 +440,11 @@ impl Pipeline {
 impl Intent<'_> {
     fn generates_name(self) -> bool {
         matches!(self, Self::Create(object) if object["metadata"]["name"].as_str().is_none_or(str::is_empty))
+    }
+
+    fn creates_with_version(self) -> bool {
+        let Self::Create(object) = self else { return false };
+        text(&object["metadata"]["resourceVersion"]).parse::<u64>().is_ok_and(|version| version > 0)
     }
 
     fn operation(self) -> AdmissionOperation {

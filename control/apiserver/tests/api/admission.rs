@@ -162,7 +162,7 @@ async fn runtime_class_sets_overhead_and_scheduling() {
         (
             json!({"runtimeClassName": "vm", "nodeSelector": {"vm": "no"}}),
             expect![[
-                r#"403 pods "b" is forbidden: conflict: runtimeClass.Scheduling.NodeSelector[vm] = yes; pod.Spec.NodeSelector[vm] = no"#
+                r#"403 pods "b" is forbidden: conflict: runtimeClass.scheduling.nodeSelector[vm] = yes; pod.spec.nodeSelector[vm] = no"#
             ]],
         ),
         (
@@ -568,8 +568,8 @@ async fn pods_inherit_node_topology_labels() {
     let mut preassigned = pod("given", json!({"nodeName": "n"}));
     preassigned["metadata"]["labels"] = json!({"topology.kubernetes.io/zone": "mine"});
     let preassigned = create(&api, PODS, &preassigned).await;
-    let expected = json!({"topology.kubernetes.io/zone": "mine", "topology.kubernetes.io/region": "r"});
-    assert_eq!(preassigned["metadata"]["labels"], expected, "the pod's label is preserved");
+    let expected = json!({"topology.kubernetes.io/zone": "a", "topology.kubernetes.io/region": "r"});
+    assert_eq!(preassigned["metadata"]["labels"], expected, "the node's labels take precedence");
 
     let pending = create(&api, PODS, &pod("bound", json!({}))).await;
     assert_eq!(pending["metadata"].get("labels"), None, "{pending}");
@@ -579,8 +579,8 @@ async fn pods_inherit_node_topology_labels() {
         "metadata": {"name": "bound", "labels": {"topology.kubernetes.io/region": "warned", "by": "me"}}});
     create(&api, &format!("{PODS}/bound/binding"), &binding).await;
     let (_, bound) = api.get(&format!("{PODS}/bound")).await;
-    let expected = json!({"topology.kubernetes.io/zone": "a", "topology.kubernetes.io/region": "warned", "by": "me"});
-    assert_eq!(bound["metadata"]["labels"], expected, "the binding's labels take precedence");
+    let expected = json!({"topology.kubernetes.io/zone": "a", "topology.kubernetes.io/region": "r", "by": "me"});
+    assert_eq!(bound["metadata"]["labels"], expected, "the node's labels take precedence");
     assert_eq!(bound["status"].get("nominatedNodeName"), None, "{bound}");
 }
 
@@ -636,4 +636,180 @@ async fn new_quota_counts_concurrent_writes() {
         assert_eq!(used, actual.to_string(), "round {round}");
         api.delete(&format!("{quotas}/{name}")).await;
     }
+}
+
+#[tokio::test]
+async fn a_resize_beyond_the_node_is_forbidden() {
+    let api = cluster().await;
+    let mut pod = pod_with_resources("p", json!({"requests": {"cpu": "1", "memory": "1Mi"}}));
+    pod["spec"]["nodeName"] = "n".into();
+    create(&api, PODS, &pod).await;
+    let resize = async |requests: Value| {
+        let patch = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": requests}}]}});
+        let content_type = "application/strategic-merge-patch+json";
+        let (code, status) =
+            api.send(Method::PATCH, &format!("{PODS}/p/resize"), content_type, patch.to_string()).await;
+        format!("{code} {} {}", status["details"]["causes"], status["message"].as_str().unwrap_or_default())
+    };
+    expect![[r#"403 null pods "p" is forbidden: node "n" not found"#]].assert_eq(&resize(json!({"cpu": "2"})).await);
+
+    let node = json!({"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "2", "memory": "2Mi"}}});
+    create(&api, "/api/v1/nodes", &node).await;
+    expect![[
+        r#"403 [{"reason":"NodeCapacity"}] pods "p" is forbidden: node didn't have enough allocatable resources: cpu, requested: 2001, allocatable: 2000; memory, requested: 3145728, allocatable: 2097152"#
+    ]]
+    .assert_eq(&resize(json!({"cpu": "2001m", "memory": "3Mi"})).await);
+    expect!["200 null "].assert_eq(&resize(json!({"cpu": "2", "memory": "2Mi"})).await);
+
+    strategic_patch(&api, "/api/v1/nodes/n", json!({"metadata": {"labels": {"kubernetes.io/os": "windows"}}})).await;
+    assert!(resize(json!({"cpu": "1"})).await.starts_with(r#"403 [{"reason":"UnsupportedPlatform"}]"#));
+}
+
+#[tokio::test]
+async fn an_account_can_limit_its_pods_to_the_secrets_that_it_lists() {
+    let api = cluster().await;
+    let metadata = json!({"name": "strict", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}});
+    let account =
+        json!({"metadata": metadata, "secrets": [{"name": "listed"}], "imagePullSecrets": [{"name": "listed"}]});
+    create(&api, "/api/v1/namespaces/default/serviceaccounts", &account).await;
+    let in_source = |secret: &str| json!([{"name": "d", "image": "i", "envFrom": [{"secretRef": {"name": secret}}]}]);
+    let uses = |secret: &str| {
+        let variable = json!({"name": "A", "valueFrom": {"secretKeyRef": {"name": secret, "key": "k"}}});
+        [
+            json!({"volumes": [{"name": "v", "secret": {"secretName": secret}}]}),
+            json!({"containers": [{"name": "c", "image": "i", "env": [variable]}]}),
+            json!({"initContainers": in_source(secret)}),
+            json!({"imagePullSecrets": [{"name": secret}]}),
+        ]
+    };
+    let mut outcomes = Vec::new();
+    for (account, secret) in [("strict", "other"), ("strict", "listed"), ("default", "other")] {
+        for mut spec in uses(secret) {
+            spec["serviceAccountName"] = account.into();
+            let (code, status) = api.post(&format!("{PODS}?dryRun=All"), &pod("p", spec)).await;
+            assert_eq!(code, if (account, secret) == ("strict", "other") { 403 } else { 201 }, "{status}");
+            outcomes.extend(status["message"].as_str().map(str::to_owned));
+        }
+    }
+    create(&api, PODS, &pod("p", json!({"serviceAccountName": "strict"}))).await;
+    let patch = json!({"spec": {"ephemeralContainers": in_source("other")}});
+    outcomes.push(strategic_patch(&api, &format!("{PODS}/p/ephemeralcontainers"), patch).await);
+    expect![[r#"
+        pods "p" is forbidden: volume with secret.secretName="other" is not allowed because service account strict does not reference that secret
+        pods "p" is forbidden: container c with envVar A referencing secret.secretName="other" is not allowed because service account strict does not reference that secret
+        pods "p" is forbidden: init container d with envFrom referencing secret.secretName="other" is not allowed because service account strict does not reference that secret
+        pods "p" is forbidden: imagePullSecrets[0].name="other" is not allowed because service account strict does not reference that imagePullSecret
+        403 pods "p" is forbidden: ephemeral container d with envFrom referencing secret.secretName="other" is not allowed because service account strict does not reference that secret"#]]
+    .assert_eq(&outcomes.join("\n"));
+}
+
+#[tokio::test]
+async fn the_copy_of_a_pod_keeps_its_token_volume() {
+    let api = cluster().await;
+    let original = create(&api, PODS, &pod("original", json!({"automountServiceAccountToken": true}))).await;
+    let mut spec = original["spec"].clone();
+    spec["initContainers"] = json!([{"name": "added", "image": "i"}]);
+    let copy = create(&api, PODS, &pod("copy", spec)).await;
+    assert_eq!(copy["spec"]["volumes"], original["spec"]["volumes"]);
+    assert_eq!(copy["spec"]["initContainers"][0]["volumeMounts"], original["spec"]["containers"][0]["volumeMounts"]);
+}
+
+#[tokio::test]
+async fn an_error_of_a_mutating_plugin_has_no_generated_name() {
+    let mut pod = pod("", json!({"priorityClassName": "none"}));
+    pod["metadata"] = json!({"generateName": "web-"});
+    let expected = expect![[r#"403 pods "web-" is forbidden: no PriorityClass with name none was found"#]];
+    assert_rejected(&cluster().await, PODS, &pod, &expected).await;
+}
+
+#[tokio::test]
+async fn a_runtime_class_leaves_no_redundant_toleration() {
+    let api = cluster().await;
+    let (any_a, one_b) =
+        (json!({"key": "a", "operator": "Exists"}), json!({"key": "b", "operator": "Equal", "value": "1"}));
+    let class = json!({"metadata": {"name": "r"}, "handler": "r", "scheduling": {"tolerations": [any_a, one_b]}});
+    create(&api, "/apis/node.k8s.io/v1/runtimeclasses", &class).await;
+    let tolerations = json!([{"key": "a", "operator": "Equal", "value": "1"}, {"key": "b", "operator": "Exists"}]);
+    let created = create(&api, PODS, &pod("p", json!({"runtimeClassName": "r", "tolerations": tolerations}))).await;
+    let merged = &created["spec"]["tolerations"];
+    assert_eq!((&merged[0], &merged[3], &merged[4]), (&tolerations[1], &any_a, &Value::Null), "{merged}");
+}
+
+#[tokio::test]
+async fn a_later_limit_range_does_not_block_the_deletion_of_a_claim() {
+    let api = cluster().await;
+    create(&api, CLAIMS, &claim("a", "2Gi")).await;
+    let item = json!({"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}});
+    create(&api, "/api/v1/namespaces/default/limitranges", &limit_range(&item)).await;
+    let (path, release) = (format!("{CLAIMS}/a"), json!({"metadata": {"finalizers": null}}));
+    assert!(strategic_patch(&api, &path, release.clone()).await.starts_with("403"));
+    api.delete(&path).await;
+    expect!["200 "].assert_eq(&strategic_patch(&api, &path, release).await);
+    assert_eq!(api.get(&path).await.0, 404);
+}
+
+#[tokio::test]
+async fn a_claim_with_its_class_in_the_legacy_annotation_can_be_expanded() {
+    let api = cluster().await;
+    let class = json!({"metadata": {"name": "growing"}, "provisioner": "example.com/a", "allowVolumeExpansion": true});
+    create(&api, "/apis/storage.k8s.io/v1/storageclasses", &class).await;
+    let mut claim = claim("a", "1Gi");
+    claim["metadata"]["annotations"] = json!({"volume.beta.kubernetes.io/storage-class": "growing"});
+    create(&api, CLAIMS, &claim).await;
+    strategic_patch(&api, &format!("{CLAIMS}/a/status"), json!({"status": {"phase": "Bound"}})).await;
+    let patch = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});
+    expect!["200 "].assert_eq(&strategic_patch(&api, &format!("{CLAIMS}/a"), patch).await);
+}
+
+#[tokio::test]
+async fn a_claim_counts_in_both_attributes_classes_until_it_is_modified() {
+    let api = cluster().await;
+    for class in ["slow", "fast"] {
+        let scope = json!({"scopeName": "VolumeAttributesClass", "operator": "In", "values": [class]});
+        let spec = json!({"hard": {"persistentvolumeclaims": "1"}, "scopeSelector": {"matchExpressions": [scope]}});
+        create(&api, QUOTAS, &quota(class, spec)).await;
+    }
+    let mut claim = claim("a", "1Gi");
+    claim["spec"]["volumeAttributesClassName"] = "slow".into();
+    create(&api, CLAIMS, &claim).await;
+    for (subresource, patch, expected) in [
+        ("/status", json!({"status": {"phase": "Bound", "currentVolumeAttributesClassName": "slow"}}), [1, 0]),
+        ("", json!({"spec": {"volumeAttributesClassName": "fast"}}), [1, 1]),
+        ("/status", json!({"status": {"currentVolumeAttributesClassName": "fast"}}), [0, 1]),
+    ] {
+        expect!["200 "].assert_eq(&strategic_patch(&api, &format!("{CLAIMS}/a{subresource}"), patch).await);
+        let expected = expected.map(|count| format!(r#"{{"persistentvolumeclaims":"{count}"}}"#));
+        assert_eq!([quota_usage(&api, "slow").await, quota_usage(&api, "fast").await], expected);
+    }
+}
+
+#[tokio::test]
+async fn a_quota_counts_what_a_resized_container_holds() {
+    let api = cluster().await;
+    create(&api, QUOTAS, &quota("q", json!({"hard": {"cpu": "3"}}))).await;
+    create(&api, PODS, &pod_with_resources("p", json!({"requests": {"cpu": "2"}}))).await;
+    let container = |cpu: &str| json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
+    let resize = |cpu| ("resize", json!({"spec": {"containers": container(cpu)}}));
+    let report = |cpu| ("status", json!({"status": {"containerStatuses": container(cpu)}}));
+    let condition = json!({"type": "PodResizePending", "status": "True", "reason": "Infeasible"});
+    for ((subresource, patch), used) in [
+        (report("2"), "2"),
+        (resize("1"), "2"),
+        (report("1"), "1"),
+        (resize("3"), "3"),
+        (("status", json!({"status": {"conditions": [condition]}})), "1"),
+        // A status is never refused.
+        (report("4"), "4"),
+    ] {
+        expect!["200 "].assert_eq(&strategic_patch(&api, &format!("{PODS}/p/{subresource}"), patch).await);
+        assert_eq!(quota_usage(&api, "q").await, json!({"cpu": used}).to_string());
+    }
+}
+
+#[tokio::test]
+async fn pod_level_resources_exempt_containers_from_the_requirements_of_a_quota() {
+    let api = cluster().await;
+    create(&api, QUOTAS, &quota("q", json!({"hard": {"limits.cpu": "1", "requests.memory": "1Gi"}}))).await;
+    assert_eq!(api.post(PODS, &pod("p", json!({}))).await.0, 403);
+    create(&api, PODS, &pod("p", json!({"resources": {"limits": {"cpu": "1"}}}))).await;
 }

@@ -969,7 +969,7 @@ async fn errors_for_invalid_utf8_and_huge_maps_are_bounded() {
         (b"{\"metadata\": {\"name\": \"\xff\xfe\"}}".to_vec(), 400),
         (with_field(config_map("b"), "/metadata", keys("unknown")).into_bytes(), 400),
         (with_field(config_map("b"), "/data", keys("?")).into_bytes(), 422),
-        (with_field(config_map("b"), "/data", keys("key")).into_bytes(), 413),
+        (with_field(config_map("b"), "/data", keys("long-key")).into_bytes(), 413),
     ] {
         let (code, response) = api.send(Method::POST, &strict, JSON, body).await;
         let response = response.to_string();

@@ -38,3 +38,4 @@ mod users;
 mod webhook_server;
 mod webhooks;
 mod workloads;
+mod writes;

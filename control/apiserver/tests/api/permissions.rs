@@ -423,7 +423,7 @@ async fn bound_tokens_expire_with_their_object() {
     ];
     expect_test::expect![[r#"
         400 cannot bind token for serviceaccount "other" to pod running with different serviceaccount name.
-        409 Operation cannot be fulfilled on pods "p": the UID in the bound object reference (z) does not match the UID in record. The object might have been deleted and then recreated
+        409 Operation cannot be fulfilled on Pod "p": the UID in the bound object reference (z) does not match the UID in record. The object might have been deleted and then recreated
         404 pods "q" not found
         400 cannot bind token to object of type apps/v1, Kind=Deployment
         422 TokenRequest.authentication.k8s.io "" is invalid: spec.expirationSeconds: Invalid value: 599: may not specify a duration less than 10 minutes
@@ -762,4 +762,74 @@ async fn deleting_corrupt_object_requires_unsafe_delete_verb() {
     recreated["spec"]["clusterIP"] = address;
     let (code, response) = api.post("/api/v1/namespaces/default/services", &recreated).await;
     assert_eq!(code, 201, "the cluster IP was released: {response}");
+}
+
+/// Returns a server on which the user `editor` has these rules.
+async fn with_editor(rules: Value) -> (Api, Identity) {
+    let api = Api::new().await;
+    let role = object("ClusterRole", "editor", &json!({"rules": rules}));
+    assert_eq!(api.post(&format!("{RBAC}/clusterroles"), &role).await.0, 201);
+    for name in ["editor", "missing"] {
+        let fields =
+            json!({"roleRef": {"kind": "ClusterRole", "name": name}, "subjects": [{"kind": "User", "name": "editor"}]});
+        let binding = object("ClusterRoleBinding", name, &fields);
+        assert_eq!(api.post(&format!("{RBAC}/clusterrolebindings"), &binding).await.0, 201);
+    }
+    (api, Identity::new("editor", &["system:authenticated"]))
+}
+
+#[tokio::test]
+async fn an_update_that_changes_nothing_is_no_escalation() {
+    let (api, editor) = with_editor(json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["update"]}])).await;
+    for resource in ["clusterroles", "clusterrolebindings"] {
+        let path = format!("{RBAC}/{resource}/{CLUSTER_ADMIN}");
+        let (_, mut stored) = api.get(&path).await;
+        assert_eq!(message(&send(&api, &editor, Method::PUT, &path, &stored).await), "200 ");
+        stored["metadata"]["labels"]["changed"] = "true".into();
+        assert_eq!(send(&api, &editor, Method::PUT, &path, &stored).await.0, 403);
+    }
+}
+
+#[tokio::test]
+async fn escalate_for_one_name_allows_an_apply_to_create_that_role() {
+    let rule = |verbs: Value| json!({"apiGroups": ["*"], "resources": ["clusterroles"], "verbs": verbs});
+    let mut escalate = rule(json!(["escalate"]));
+    escalate["resourceNames"] = json!(["named"]);
+    let (api, editor) = with_editor(json!([rule(json!(["create", "patch"])), escalate])).await;
+    let role = |name| object("ClusterRole", name, &json!({"rules": [rule(json!(["delete"]))]}));
+    assert_eq!(send(&api, &editor, Method::POST, &format!("{RBAC}/clusterroles"), &role("named")).await.0, 403);
+    for (name, expected) in [("other", 403), ("named", 201)] {
+        let request = Request::patch(format!("{RBAC}/clusterroles/{name}?fieldManager=a"));
+        let request = request.header(header::CONTENT_TYPE, "application/apply-patch+yaml");
+        let request = request.body(Full::from(role(name).to_string())).expect("a request");
+        assert_eq!(send_request(&api, &editor, request).await.0, expected, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn reviews_tolerate_a_namespace_in_their_metadata_and_a_missing_role() {
+    const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
+    let (api, editor) = with_editor(json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}])).await;
+    let metadata = json!({"namespace": "a", "name": "", "uid": "u"});
+    let review = json!({"metadata": metadata, "spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}});
+    let (code, review) =
+        send(&api, &editor, Method::POST, &format!("{REVIEWS}/selfsubjectaccessreviews"), &review).await;
+    assert_eq!((code, &review["status"]["allowed"]), (201, &json!(true)), "{review}");
+
+    let review = json!({"spec": {"namespace": "a"}});
+    let (_, review) = send(&api, &editor, Method::POST, &format!("{REVIEWS}/selfsubjectrulesreviews"), &review).await;
+    assert_eq!(review["status"]["incomplete"], false);
+    assert_eq!(review["status"]["evaluationError"], r#"clusterrole.rbac.authorization.k8s.io "missing" not found"#);
+}
+
+#[tokio::test]
+async fn a_token_secret_that_is_replaced_with_its_manifest_keeps_a_token() {
+    let api = Api::new().await;
+    create_account(&api, "robot").await;
+    let secrets = "/api/v1/namespaces/default/secrets";
+    let manifest = json!({"type": "kubernetes.io/service-account-token",
+        "metadata": {"name": "s", "annotations": {"kubernetes.io/service-account.name": "robot"}}});
+    assert_eq!(api.post(secrets, &manifest).await.0, 201);
+    let (_, secret) = send(&api, &Identity::admin(), Method::PUT, &format!("{secrets}/s"), &manifest).await;
+    assert!(secret["data"]["token"].as_str().is_some_and(|token| !token.is_empty()), "{secret}");
 }

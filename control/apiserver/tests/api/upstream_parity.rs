@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use corten_apiserver::Identity;
+use futures::StreamExt;
 use http::{Method, Request, header};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::common::Api;
 
@@ -105,4 +106,55 @@ async fn tls_secret_with_an_invalid_key_pair_gets_a_warning() {
         assert_eq!((response.status().as_u16(), warning.is_some()), (201, expected.is_some()), "{warning:?}");
         assert!(warning.unwrap_or_default().contains(expected.unwrap_or_default()), "{warning:?}, not {expected:?}");
     }
+}
+
+#[tokio::test]
+async fn a_streamed_table_ends_with_a_row_whose_object_has_the_marker() {
+    let api = Api::new().await;
+    let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    for kind in corten_kinds::KINDS.iter().filter(|kind| kind.verbs().contains(&"watch")) {
+        let names = kind.names();
+        let root = if names.group.is_empty() { "api" } else { "apis" };
+        for (include, expected) in [("None", "PartialObjectMetadata"), ("Object", names.kind)] {
+            let path = format!("/{root}/{}/{}", names.api_version(), names.plural);
+            let request = Request::get(format!("{path}?{query}&labelSelector=none&includeObject={include}"));
+            let request = request.header(header::ACCEPT, "application/json;as=Table;v=v1;g=meta.k8s.io");
+            let response = api.raw(Identity::admin(), request.body(Full::default()).expect("a request")).await;
+            let chunk = response.into_body().into_data_stream().next().await.expect("an event").expect("bytes");
+            let event: Value = serde_json::from_slice(&chunk).expect("JSON");
+            let (table, object) = (&event["object"], &event["object"]["rows"][0]["object"]);
+            assert_eq!((&event["type"], &object["kind"]), (&json!("BOOKMARK"), &json!(expected)), "{path}: {event}");
+            assert_eq!(object["metadata"]["annotations"], json!({"k8s.io/initial-events-end": "true"}), "{path}");
+            assert_eq!(table["metadata"], json!({"resourceVersion": object["metadata"]["resourceVersion"]}), "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_only_regular_container_is_the_default_and_an_unscheduled_pod_has_an_empty_log() {
+    let api = Api::new().await;
+    api.post(&format!("{DEFAULT}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await;
+    let container = |name: &str| json!({"name": name, "image": "i"});
+    let ambiguous = "a container name must be specified for pod two, choose one of: [init a b]";
+    for (name, containers, expected) in [
+        ("one", json!([container("a")]), (204, None)),
+        ("two", json!([container("a"), container("b")]), (400, Some(ambiguous))),
+    ] {
+        let spec = json!({"initContainers": [container("init")], "containers": containers});
+        api.post(&format!("{DEFAULT}/pods"), &json!({"metadata": {"name": name}, "spec": spec})).await;
+        let (code, body) = api.get(&format!("{DEFAULT}/pods/{name}/log")).await;
+        assert_eq!((code, body["message"].as_str()), expected);
+    }
+}
+
+#[tokio::test]
+async fn the_path_of_a_webhook_loses_its_trailing_slash() {
+    use crate::webhook_server::{WebhookServer, allow, create, register};
+
+    let api = Api::new().await;
+    let server = WebhookServer::start(&api, |_, _| allow()).await;
+    let webhook = server.webhook("check/", &["configmaps"], json!({"name": "check.example.com"}));
+    register(&api, "validating", &[webhook]).await;
+    create(&api, &format!("{DEFAULT}/configmaps"), json!({"metadata": {"name": "a"}})).await;
+    assert_eq!(server.paths(), ["check"]);
 }

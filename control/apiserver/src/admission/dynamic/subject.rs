@@ -299,6 +299,12 @@ impl<'a> Subject<'a> {
         author: &str,
     ) -> Result<(), Status> {
         let invalid = |why: &str| internal_error(&format!("{author} produced an invalid object: {why}"));
+        // A webhook that compares the request with an object of its own removes these fields.
+        for field in ["apiVersion", "kind"] {
+            if let Some((patched, value)) = patched.as_object_mut().zip(view.object.get(field)) {
+                patched.entry(field).or_insert_with(|| value.clone());
+            }
+        }
         if !patched.is_object() || type_of(&patched) != type_of(&view.object) {
             return Err(invalid("apiVersion and kind cannot be changed"));
         }
@@ -373,7 +379,7 @@ impl<'a> Subject<'a> {
         let metadata = meta::metadata(new);
         metadata.insert("name".to_owned(), name.into());
         metadata.shift_remove("managedFields");
-        for field in meta::SERVER_OWNED.into_iter().filter(|field| !creates || *field != "generateName") {
+        for field in meta::SERVER_OWNED {
             meta::set(metadata, field, before.get(field).cloned());
         }
         Ok(())

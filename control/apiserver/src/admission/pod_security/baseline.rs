@@ -28,7 +28,7 @@ pub(super) const HOST_PATHS: Check = replaced(0, host_paths);
 pub(super) const HOST_PORTS: Check = check(host_ports);
 pub(super) const HOST_PROBES: Check = Check { level: Level::Baseline, since: 34, replaced: None, run: host_probes };
 pub(super) const PRIVILEGED: Check = check(privileged);
-pub(super) const PROC_MOUNT: Check = check(proc_mount);
+pub(super) const PROC_MOUNT: Check = replaced(35, proc_mount);
 pub(super) const SELINUX: Check = check(selinux);
 pub(super) const SECCOMP: Check = replaced(19, seccomp);
 pub(super) const SYSCTLS: Check = check(sysctls);
@@ -143,9 +143,10 @@ pub(super) fn added_capabilities(pod: &Value, allowed: &[&str]) -> Option<String
 
 fn proc_mount(pod: &Value) -> Option<Violation> {
     // With a user namespace, an unmasked `/proc` exposes only the pod's own resources.
-    if pod["spec"]["hostUsers"] == false {
-        return None;
-    }
+    if pod["spec"]["hostUsers"] == false { None } else { unmasked_proc(pod) }
+}
+
+pub(super) fn unmasked_proc(pod: &Value) -> Option<Violation> {
     let unusual = |container: &Value| {
         container["securityContext"]["procMount"].as_str().filter(|mount| *mount != "Default").is_some()
     };

@@ -33,6 +33,7 @@ static CHECKS: &[Check] = &[
     baseline::HOST_PROBES,
     baseline::PRIVILEGED,
     baseline::PROC_MOUNT,
+    restricted::PROC_MOUNT,
     restricted::VOLUMES,
     restricted::NON_ROOT,
     restricted::USER,
@@ -243,6 +244,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_baseline_allows_an_unmasked_proc_in_a_user_namespace() {
+        let container = json!({"name": "c", "securityContext": {"procMount": "Unmasked"}});
+        for (level, host_users, expected) in
+            [("baseline", false, 0), ("baseline", true, 1), ("restricted", false, 1), ("restricted", true, 1)]
+        {
+            let namespace = json!({"metadata": {"labels": {format!("{PREFIX}enforce"): level}}});
+            let pod = json!({"spec": {"hostUsers": host_users, "containers": [container]}});
+            let violations = LevelVersion::from_namespace(&namespace, "enforce").violations(&pod);
+            let found = violations.iter().filter(|violation| violation.reason == "procMount").count();
+            assert_eq!(found, expected, "{level} {host_users}");
+        }
+    }
 
     #[test]
     fn pinned_version_excludes_later_checks() {

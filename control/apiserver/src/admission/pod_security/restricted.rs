@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::super::list;
 use super::Level;
-use super::baseline::{added_capabilities, forbidden_seccomp, seccomp_kind};
+use super::baseline::{added_capabilities, forbidden_seccomp, seccomp_kind, unmasked_proc};
 use super::check::{
     Check, Violation, container_names, containers_where, distinct, format_containers, is_windows, plural, quoted,
     setters, setters_where,
@@ -16,6 +16,7 @@ const fn check(since: u32, run: fn(&Value) -> Option<Violation>) -> Check {
 
 pub(super) const ESCALATION: Check = check(8, escalation);
 pub(super) const CAPABILITIES: Check = check(22, capabilities);
+pub(super) const PROC_MOUNT: Check = check(35, unmasked_proc);
 pub(super) const VOLUMES: Check = check(0, volumes);
 pub(super) const NON_ROOT: Check = check(0, non_root);
 pub(super) const USER: Check = check(23, user);

@@ -20,8 +20,7 @@ pub(super) fn matches(quota: &Value, names: &Names, object: &Value) -> bool {
 fn matches_scope(scope: &str, operator: &str, values: &[Value], names: &Names, object: &Value) -> bool {
     let spec = &object["spec"];
     if scope == "VolumeAttributesClass" {
-        let claim = is(names, "", "PersistentVolumeClaim");
-        return claim && matches_class_name(spec["volumeAttributesClassName"].as_str(), operator, values);
+        return is(names, "", "PersistentVolumeClaim") && matches_attributes_class(object, operator, values);
     }
     if !is_pod(names) {
         return false;
@@ -36,6 +35,20 @@ fn matches_scope(scope: &str, operator: &str, values: &[Value], names: &Names, o
         "CrossNamespacePodAffinity" => has_cross_namespace_affinity(spec),
         _ => false,
     }
+}
+
+/// Returns whether any class of a claim matches. While its volume is modified, it has both the old and the new one.
+fn matches_attributes_class(claim: &Value, operator: &str, values: &[Value]) -> bool {
+    let classes = [
+        &claim["spec"]["volumeAttributesClassName"],
+        &claim["status"]["currentVolumeAttributesClassName"],
+        &claim["status"]["modifyVolumeStatus"]["targetVolumeAttributesClassName"],
+    ];
+    let mut names = classes.into_iter().filter_map(Value::as_str).filter(|name| !name.is_empty()).peekable();
+    if names.peek().is_none() {
+        return matches_class_name(None, operator, values);
+    }
+    names.any(|name| matches_class_name(Some(name), operator, values))
 }
 
 fn matches_class_name(name: Option<&str>, operator: &str, values: &[Value]) -> bool {

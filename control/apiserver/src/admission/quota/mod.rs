@@ -19,7 +19,7 @@ use std::time::Duration;
 use corten_api::names::{Names, Scope};
 use corten_api::quantity::Quantity;
 use corten_api::status::Status;
-use corten_kinds::AnyKind;
+use corten_kinds::{AnyKind, Subresource};
 use corten_store::{Entry, Snapshot};
 use serde_json::{Map, Value, json};
 
@@ -55,7 +55,8 @@ pub(super) fn charges(write: &Attempt<'_>, new: Option<&Value>) -> Result<Charge
         if delta.values().all(|change| change.is_zero()) {
             continue;
         }
-        if let Some(new) = new {
+        // A status reports what has already happened, so it is charged even beyond the limit.
+        if let Some(new) = new.filter(|_| write.subresource != Some(Subresource::Status)) {
             check_hard_limits(write, &quota, &delta, new)?;
         }
         charges.list.push(Charge { key: key.clone(), revision: entry.mod_revision, quota: apply_delta(quota, &delta) });
@@ -153,11 +154,14 @@ fn delta(quota: &Value, names: &Names, old: Option<&Value>, new: Option<&Value>)
     delta
 }
 
-/// Requires each container of a pod to specify the CPU and memory requests and limits that the quota constrains.
+/// Requires each container of a pod to specify the CPU and memory requests and limits that the quota constrains,
+/// unless the pod has pod-level resources.
 fn check_required_resources(write: &Attempt<'_>, quota: &Value, pod: &Value) -> Result<(), Status> {
     const REQUIRED_RESOURCES: [&str; 6] =
         ["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
-    if !is_pod(write.names()) || !matching::matches(quota, write.names(), pod) {
+    let has_pod_level =
+        ["requests", "limits"].iter().any(|field| !amounts(&pod["spec"]["resources"][field]).is_empty());
+    if !is_pod(write.names()) || has_pod_level || !matching::matches(quota, write.names(), pod) {
         return Ok(());
     }
     let bounded = quota["status"]["hard"].as_object();
@@ -166,9 +170,6 @@ fn check_required_resources(write: &Attempt<'_>, quota: &Value, pod: &Value) -> 
     for resource in REQUIRED_RESOURCES.iter().filter(|name| bounded.is_some_and(|bounded| bounded.contains_key(**name)))
     {
         let (field, name) = resource.split_once('.').unwrap_or(("requests", resource));
-        if !pod["spec"]["resources"][field][name].is_null() {
-            continue;
-        }
         let mut names: Vec<&str> = containers()
             .filter(|container| container["resources"][field][name].is_null())
             .filter_map(|container| container["name"].as_str())

@@ -6,8 +6,8 @@ use corten_api::names::Names;
 use corten_api::quantity::Quantity;
 use serde_json::Value;
 
-use super::super::pod_resources::{Amounts, amount, with_overhead};
-use super::super::{is, list};
+use super::super::pod_resources::{Amounts, amount, held_total, with_overhead};
+use super::super::{default_class, is, list};
 
 /// Core kinds that are also counted under their legacy resource names, without the `count/` prefix.
 const LEGACY_COUNTED_KINDS: [&str; 7] =
@@ -55,7 +55,8 @@ pub(super) fn evaluate(names: &Names, object: &Value) -> Amounts {
 }
 
 fn add_pod_usage(pod: &Value, used: &mut Amounts) {
-    for (name, value) in with_overhead(pod, "requests") {
+    let total = |field| with_overhead(pod, field, held_total(pod, field));
+    for (name, value) in total("requests") {
         let standard =
             ["cpu", "memory", "ephemeral-storage"].contains(&name.as_str()) || name.starts_with("hugepages-");
         used.insert(format!("requests.{name}"), value);
@@ -63,7 +64,7 @@ fn add_pod_usage(pod: &Value, used: &mut Amounts) {
             used.insert(name, value);
         }
     }
-    for (name, value) in with_overhead(pod, "limits") {
+    for (name, value) in total("limits") {
         if ["cpu", "memory", "ephemeral-storage"].contains(&name.as_str()) {
             used.insert(format!("limits.{name}"), value);
         }
@@ -94,8 +95,7 @@ fn add_claim_usage(claim: &Value, used: &mut Amounts) {
     let requested = amount(&claim["spec"]["resources"]["requests"]["storage"]);
     // After a failed expansion the request may be lowered, but the allocated size still counts.
     let size = requested.max(amount(&claim["status"]["allocatedResources"]["storage"]));
-    let beta = claim["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"].as_str();
-    let class = beta.or(claim["spec"]["storageClassName"].as_str()).filter(|class| !class.is_empty());
+    let class = default_class::STORAGE.named_by(claim);
     used.extend(storage_resources(class).map(|name| (name, size)));
     used.extend(class.map(|class| (format!("{class}{CLASS_SUFFIX}persistentvolumeclaims"), Quantity::from_units(1))));
 }

@@ -63,11 +63,11 @@ pub(crate) async fn bind(
         for (key, value) in binding["metadata"]["annotations"].as_object().into_iter().flatten() {
             new["metadata"]["annotations"][key] = value.clone();
         }
-        for (key, value) in &topology {
-            new["metadata"]["labels"][*key] = value.clone();
-        }
         for (key, value) in binding["metadata"]["labels"].as_object().into_iter().flatten() {
             new["metadata"]["labels"][key] = value.clone();
+        }
+        for (key, value) in &topology {
+            new["metadata"]["labels"][*key] = value.clone();
         }
         if let Some(status) = new["status"].as_object_mut() {
             status.shift_remove("nominatedNodeName");

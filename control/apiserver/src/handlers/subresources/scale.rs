@@ -74,8 +74,8 @@ pub(super) async fn write(pipeline: &Pipeline, request: &Request, target: &Targe
             new["metadata"]["uid"] = uid.clone();
         }
         match desired["metadata"].get("resourceVersion").filter(|version| version.is_string()) {
-            Some(version) if given.is_some() => new["metadata"]["resourceVersion"] = version.clone(),
-            _ => drop(meta::metadata(&mut new).shift_remove("resourceVersion")),
+            Some(version) => new["metadata"]["resourceVersion"] = version.clone(),
+            None => drop(meta::metadata(&mut new).shift_remove("resourceVersion")),
         }
         Ok((new, Warnings::new()))
     };

@@ -24,8 +24,6 @@ use crate::write::Pipeline;
 
 static TOKEN_REQUEST: Names = Names::new("authentication.k8s.io", "v1", "TokenRequest", "");
 
-static ACCOUNTS: Names = Names::new("", "v1", "ServiceAccount", "serviceaccounts");
-
 const DEFAULT_SECONDS: i64 = 3600;
 const MIN_SECONDS: i64 = 600;
 const MAX_SECONDS: i64 = 1 << 32;
@@ -104,6 +102,7 @@ fn issue(
     let metadata = meta::metadata(&mut token_request);
     metadata.insert("name".to_owned(), name.into());
     metadata.insert("namespace".to_owned(), namespace.into());
+    metadata.insert("uid".to_owned(), account["metadata"]["uid"].clone());
     metadata.insert("creationTimestamp".to_owned(), meta::time(now));
     token_request["spec"]["audiences"] = audiences.into();
     token_request["spec"]["expirationSeconds"] = seconds.into();
@@ -125,9 +124,9 @@ fn check_account(metadata: &Value, namespace: &str, name: &str, account: &Value)
     let actual = text(&account["metadata"]["uid"]);
     if let Some(expected) = metadata["uid"].as_str().filter(|expected| !expected.is_empty() && *expected != actual) {
         let why = format!(
-            "the UID in the token request ({expected}) does not match the UID in record ({actual}). The object might have been deleted and then recreated"
+            "the UID in the token request ({expected}) does not match the UID of the service account ({actual})"
         );
-        return Err(Status::conflict(&ACCOUNTS, name, &why));
+        return Err(Status::conflict(&Names { plural: TOKEN_REQUEST.kind, ..TOKEN_REQUEST }, name, &why));
     }
     Ok(())
 }
@@ -156,7 +155,7 @@ fn bind(storage: &Storage, reference: &Value, subject: &mut Subject) -> Result<(
         let why = format!(
             "the UID in the bound object reference ({expected}) does not match the UID in record. The object might have been deleted and then recreated"
         );
-        return Err(Status::conflict(&names, name, &why));
+        return Err(Status::conflict(&Names { plural: kind, ..names }, name, &why));
     }
     match resource {
         "secrets" => subject.secret = Some(bound),

@@ -133,7 +133,9 @@ async fn write(
             Err(status) => return Err(status),
         }
         check_create_on_update(pipeline, request, target, config)?;
-        let Applied { object, managers } = run(None, Managers::default())?;
+        let Applied { mut object, managers } = run(None, Managers::default())?;
+        // An exported manifest has a resourceVersion, which is a precondition only for an object that exists.
+        meta::metadata(&mut object).shift_remove("resourceVersion");
         let object = finish(request, target, object, managers)?;
         match pipeline.create(&write, object).await {
             Ok(written) => return Ok((StatusCode::CREATED, written)),

@@ -61,8 +61,11 @@ pub(super) fn watch(query: &Query) -> Result<(), Status> {
     if initial && version_match != Some("NotOlderThan") {
         errs.forbidden(MATCH, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan");
     }
-    if query.get("continue").is_some() {
-        errs.forbidden("continue", "continue is forbidden for watch");
+    if let Some(other) = version_match.filter(|version_match| *version_match != "NotOlderThan") {
+        errs.not_supported(MATCH, other, &["NotOlderThan"]);
+    }
+    if version_match.is_some() && query.get("continue").is_some() {
+        errs.forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided");
     }
     Status::check_fields(&LIST, "", &errs)
 }

@@ -141,14 +141,22 @@ fn validate(names: &Names, object: &Value, namespace: Option<&str>, needs_subjec
     if needs_subject && text(&spec["user"]).is_empty() && texts(&spec["groups"]).is_empty() {
         errs.invalid("spec.user", text(&spec["user"]), "at least one of user or group must be specified");
     }
-    // Ignore fields that clients add automatically; a name or labels suggest that the client expects the review to be
-    // stored.
-    let harmless = ["managedFields", "creationTimestamp", "namespace"];
+    // The server sets or clears these fields. A name or labels suggest that the client expects the review to be stored.
+    let harmless = [
+        "creationTimestamp",
+        "deletionGracePeriodSeconds",
+        "deletionTimestamp",
+        "managedFields",
+        "namespace",
+        "selfLink",
+        "uid",
+    ];
+    let empty = [Value::Null, json!(""), json!(0), json!({}), json!([])];
     let metadata = object["metadata"].as_object().into_iter().flatten();
-    let mut given = metadata.filter(|(key, value)| !value.is_null() && !harmless.contains(&key.as_str()));
+    let mut given = metadata.filter(|(key, value)| !empty.contains(value) && !harmless.contains(&key.as_str()));
     let object_namespace = text(&object["metadata"]["namespace"]);
     match namespace {
-        None if given.next().is_some() || !object_namespace.is_empty() => {
+        None if given.next().is_some() => {
             errs.push("metadata", shown(&object["metadata"], "must be empty"));
         }
         Some(_) if given.next().is_some() => {
@@ -179,7 +187,9 @@ fn rules(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Result<Value
         return Err(Status::bad_request("no namespace on request"));
     }
     let (rules, mut missing) = authorizer.policy(|policy| policy.rules_of(user, namespace));
-    if Node::from_user(user).is_some() {
+    // A binding to a missing role grants nothing, so it leaves the list complete.
+    let is_node = Node::from_user(user).is_some();
+    if is_node {
         missing.insert(0, "node authorizer does not support user rule resolution".to_owned());
     }
     let of_resources = |rule: &&Rule| !rule.resources.is_empty();
@@ -187,9 +197,11 @@ fn rules(authorizer: &Authorizer, user: &Identity, spec: &Value) -> Result<Value
     let resources: Vec<Value> = rules.iter().filter(of_resources).map(|rule| json!(rule)).collect();
     let paths = rules.iter().filter(of_paths);
     let paths: Vec<Value> = paths.map(|rule| json!({"nonResourceURLs": rule.paths, "verbs": rule.verbs})).collect();
-    let mut status = json!({"incomplete": !missing.is_empty(), "nonResourceRules": paths, "resourceRules": resources});
-    if !missing.is_empty() {
-        status["evaluationError"] = missing.join(", ").into();
+    let mut status = json!({"incomplete": is_node, "nonResourceRules": paths, "resourceRules": resources});
+    match missing.as_slice() {
+        [] => {}
+        [one] => status["evaluationError"] = one.as_str().into(),
+        several => status["evaluationError"] = format!("[{}]", several.join(", ")).into(),
     }
     Ok(status)
 }

@@ -134,7 +134,7 @@ impl Operation {
     fn authorize_binding(&self, binding: &Binding) -> Result<(), Status> {
         let kind = corten_kinds::builtin(GROUP, binding.kind()).ok_or_else(Status::no_such_path)?;
         self.authorize("create", (GROUP, kind.names().plural), binding.namespace().unwrap_or_default(), "")?;
-        escalation::check(&self.server.handlers.authorizer, &self.caller, kind.names(), None, &binding.0)
+        escalation::check(&self.server.handlers.authorizer, &self.caller, kind.names(), "", None, &binding.0)
     }
 
     /// Creates the namespace of a binding unless it exists.
