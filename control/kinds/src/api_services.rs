@@ -24,6 +24,7 @@ impl Kind for ApiServices {
 
     const NAMES: Names<'static> = Names { categories: &["api-extensions"], ..names_of::<APIService>("apiservice") };
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const STORAGE: &'static str = "apiregistration.k8s.io/apiservices";
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Service"), column("Available"), AGE];

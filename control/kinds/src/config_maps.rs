@@ -38,7 +38,7 @@ impl Kind for ConfigMaps {
         for (key, length) in binaries {
             validate_key(key, &format!("binaryData[{key}]"), errs);
             if map.data.as_ref().is_some_and(|data| data.contains_key(key)) {
-                errs.invalid(format!("binaryData[{key}]"), key, "duplicate of key present in data");
+                errs.invalid(format!("data[{key}]"), key, "duplicate of key present in binaryData");
             }
             bytes += length;
         }

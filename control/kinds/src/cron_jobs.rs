@@ -70,7 +70,7 @@ impl Kind for CronJobs {
     }
 
     fn validate(job: &CronJob, old: Option<&CronJob>, errs: &mut FieldErrors) {
-        validate_spec(&job.spec, old.map(|old| &old.spec), errs);
+        validate_spec(job, old.map(|old| &old.spec), errs);
         let name = job.metadata.name.as_deref().unwrap_or_default();
         if old.is_none() && name.len() > MAX_NAME_LENGTH {
             errs.invalid("metadata.name", name, format!("must be no more than {MAX_NAME_LENGTH} characters"));
@@ -80,7 +80,7 @@ impl Kind for CronJobs {
     fn warnings(new: &CronJob, old: Option<&CronJob>) -> Vec<String> {
         let mut warnings = old.map_or_else(|| template::name_warnings(&new.metadata), |_| Vec::new());
         if new.spec.schedule.contains("TZ") {
-            warnings.push("CRON_TZ or TZ used in spec.schedule is not officially supported, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details".to_owned());
+            warnings.push("cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details".to_owned());
         }
         if let Some(spec) = &new.spec.job_template.spec {
             let before = old.and_then(|old| old.spec.job_template.spec.as_ref()).map(|spec| &spec.template);
@@ -90,7 +90,8 @@ impl Kind for CronJobs {
     }
 }
 
-fn validate_spec(spec: &CronJobSpec, old: Option<&CronJobSpec>, errs: &mut FieldErrors) {
+fn validate_spec(job: &CronJob, old: Option<&CronJobSpec>, errs: &mut FieldErrors) {
+    let spec = &job.spec;
     if spec.schedule.is_empty() {
         errs.required("spec.schedule", "");
     } else {
@@ -104,7 +105,7 @@ fn validate_spec(spec: &CronJobSpec, old: Option<&CronJobSpec>, errs: &mut Field
     }
     text::required_one_of(spec.concurrency_policy.as_deref(), &POLICIES, "spec.concurrencyPolicy", errs);
     let inner = spec.job_template.spec.clone().unwrap_or_default();
-    jobs::validate_spec(&inner, "spec.jobTemplate.spec", errs);
+    jobs::validate_spec(&inner, &job.metadata, "spec.jobTemplate.spec", errs);
     if let Some(selector) = &inner.selector {
         text::invalid_value(selector, "`selector` will be auto-generated", "spec.jobTemplate.spec.selector", errs);
     }

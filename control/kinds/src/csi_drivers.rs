@@ -3,12 +3,13 @@
 use corten_api::api::storage::v1::CSIDriver;
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
+use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::Value;
 
 use crate::kind::{Kind, names_of};
 use crate::table::{AGE, NAME, boolean, column, or_none};
-use crate::{ColumnHead, text};
+use crate::{ColumnHead, WriteContext, text};
 
 pub(crate) struct CsiDrivers;
 
@@ -58,9 +59,23 @@ impl Kind for CsiDrivers {
         spec.se_linux_mount.get_or_insert(false);
     }
 
+    fn prepare(new: &mut CSIDriver, old: Option<&CSIDriver>, _cx: &WriteContext<'_>) -> Result<(), Status> {
+        // Upstream sets no generation until the spec changes.
+        if let Some(old) = old.filter(|old| old.spec != new.spec) {
+            new.metadata.generation = Some(old.metadata.generation.unwrap_or(0) + 1);
+        }
+        Ok(())
+    }
+
+    fn warnings(new: &CSIDriver, old: Option<&CSIDriver>) -> Vec<String> {
+        let requests = &new.spec.token_requests;
+        let is_new = requests.is_some() && old.is_none_or(|old| old.spec.token_requests != *requests);
+        let text = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes";
+        if is_new && new.spec.service_account_token_in_secrets.is_none() { vec![text.to_owned()] } else { Vec::new() }
+    }
+
     fn validate(driver: &CSIDriver, old: Option<&CSIDriver>, errs: &mut FieldErrors) {
-        let (spec, name) = (&driver.spec, driver.metadata.name.as_deref().unwrap_or_default());
-        text::driver_name(name, "metadata.name", errs);
+        let spec = &driver.spec;
         for (field, value) in [
             ("attachedRequired", spec.attach_required),
             ("podInfoOnMount", spec.pod_info_on_mount),
@@ -92,6 +107,10 @@ impl Kind for CsiDrivers {
         if let Some(seconds) = spec.node_allocatable_update_period_seconds.filter(|&seconds| seconds < 10) {
             let path = "spec.nodeAllocatableUpdatePeriodSeconds";
             errs.invalid(path, seconds, "must be greater than or equal to 10 seconds");
+        }
+        if let Some(in_secrets) = spec.service_account_token_in_secrets.filter(|_| spec.token_requests.is_none()) {
+            let why = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
+            errs.invalid("spec.serviceAccountTokenInSecrets", in_secrets, why);
         }
         let Some(old) = old else { return };
         text::unchanged(&spec.attach_required, &old.spec.attach_required, "spec.attachedRequired", errs);

@@ -11,7 +11,7 @@ use crate::table::{AGE, NAME, number};
 use crate::{ColumnHead, counts, text};
 
 /// Maximum length of a driver's node ID, in bytes.
-const MAX_NODE_ID_LENGTH: usize = 192;
+const MAX_NODE_ID_LENGTH: usize = 256;
 
 pub(crate) struct CsiNodes;
 

@@ -90,7 +90,7 @@ impl Kind for DaemonSets {
         let Some(spec) = &set.spec else { return };
         selectors::validate_label_selector(&spec.selector, "spec.selector", errs);
         template::validate_match(&spec.selector, &spec.template, "spec.template", errs);
-        template::validate(&spec.template, "spec.template", errs);
+        template::validate(&spec.template, &set.metadata, "spec.template", errs);
         template::validate_long_running(&spec.template, "DaemonSet", "spec.template", errs);
         counts::not_negative(spec.min_ready_seconds, "spec.minReadySeconds", errs);
         if let Some(strategy) = &spec.update_strategy {

@@ -4,6 +4,7 @@ use corten_api::IntOrString;
 use corten_api::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment};
 use corten_api::api::core::v1::PodTemplateSpec;
 use corten_api::field::FieldErrors;
+use corten_api::meta::ObjectMeta;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
@@ -13,6 +14,8 @@ use crate::kind::{Kind, names_of};
 use crate::pods::template;
 use crate::table::{AGE, NAME, column, containers, selector, wide};
 use crate::{ColumnHead, Subresource, WriteContext, counts, text};
+
+const REVISION: &str = "deployment.kubernetes.io/revision";
 
 pub(crate) struct Deployments;
 
@@ -48,6 +51,13 @@ impl Kind for Deployments {
         ]
     }
 
+    /// The controller copies annotations to the ReplicaSet. The revision is its own output, which upstream's controller
+    /// writes through the status.
+    fn metadata_changes_generation(new: &ObjectMeta, old: &ObjectMeta) -> bool {
+        let [new, old] = [new, old].map(|meta| meta.annotations.iter().flatten().filter(|(key, _)| *key != REVISION));
+        new.ne(old)
+    }
+
     fn default(deployment: &mut Deployment) {
         let spec = deployment.spec.get_or_insert_with(DeploymentSpec::default);
         spec.replicas.get_or_insert(1);
@@ -66,7 +76,7 @@ impl Kind for Deployments {
         let Some(spec) = &deployment.spec else { return };
         counts::not_negative(spec.replicas, "spec.replicas", errs);
         template::validate_selector(&spec.selector, errs);
-        template::validate_replicas(&spec.selector, &spec.template, errs);
+        template::validate_replicas(&spec.selector, &spec.template, &deployment.metadata, errs);
         validate_strategy(spec.strategy.as_ref(), errs);
         counts::not_negative(spec.min_ready_seconds, "spec.minReadySeconds", errs);
         counts::not_negative(spec.revision_history_limit, "spec.revisionHistoryLimit", errs);

@@ -6,7 +6,9 @@ use std::net::IpAddr;
 use corten_api::api::discovery::v1::{Endpoint, EndpointSlice};
 use corten_api::field::{FieldErrors, Problem};
 use corten_api::label;
+use corten_api::meta::ObjectMeta;
 use corten_api::names::Names;
+use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Value, json};
 
@@ -15,13 +17,12 @@ use crate::kind::{Kind, names_of};
 use crate::net;
 use crate::services::{is_api_server_service, validate_endpoint_ip};
 use crate::table::{AGE, NAME, column, join_truncated, or_none};
-use crate::{ColumnHead, text};
+use crate::{ColumnHead, WriteContext, text};
 
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_ADDRESSES: usize = 100;
 const MAX_PORTS: usize = 20_000;
-const MAX_TOPOLOGY_LABELS: usize = 16;
-const MAX_ZONE_HINTS: usize = 8;
+const MAX_HINTS: usize = 8;
 
 pub(crate) struct EndpointSlices;
 
@@ -47,11 +48,26 @@ impl Kind for EndpointSlices {
         vec![json!(slice.address_type), ports.into(), or_none(addresses).into()]
     }
 
+    fn metadata_changes_generation(new: &ObjectMeta, old: &ObjectMeta) -> bool {
+        new.labels != old.labels
+    }
+
     fn default(slice: &mut EndpointSlice) {
         for port in slice.ports.iter_mut().flatten() {
             port.name.get_or_insert_default();
             port.protocol.get_or_insert_with(|| "TCP".to_owned());
         }
+    }
+
+    fn prepare(new: &mut EndpointSlice, _old: Option<&EndpointSlice>, _cx: &WriteContext<'_>) -> Result<(), Status> {
+        // Only the removed version v1beta1 could write this field.
+        new.endpoints.iter_mut().flatten().for_each(|endpoint| endpoint.deprecated_topology = None);
+        Ok(())
+    }
+
+    fn warnings(slice: &EndpointSlice, old: Option<&EndpointSlice>) -> Vec<String> {
+        let is_deprecated = old.is_none() && slice.address_type == "FQDN";
+        is_deprecated.then(|| "spec.addressType: FQDN endpoints are deprecated".to_owned()).into_iter().collect()
     }
 
     fn validate(slice: &EndpointSlice, old: Option<&EndpointSlice>, errs: &mut FieldErrors) {
@@ -83,9 +99,6 @@ impl Kind for EndpointSlices {
                 errs.duplicate(path("name"), name);
             }
             net::validate_protocol(port.protocol.as_deref().unwrap_or_default(), &path("protocol"), errs);
-            if let Some(number) = port.port {
-                net::validate_port_number(number, &path("port"), errs);
-            }
             if let Some(protocol) = &port.app_protocol {
                 text::qualified_name(protocol, &path("appProtocol"), errs);
             }
@@ -123,16 +136,7 @@ fn validate_endpoint(endpoint: &Endpoint, (family, is_api_server): (&str, bool),
     if let Some(name) = &endpoint.hostname {
         text::dns_label(name, format_args!("{path}.hostname"), errs);
     }
-    let topology = endpoint.deprecated_topology.iter().flatten();
-    max_items(topology.clone().count(), MAX_TOPOLOGY_LABELS, format_args!("{path}.deprecatedTopology"), errs);
-    crate::meta::validate_labels(topology, &format!("{path}.deprecatedTopology"), errs);
-    if endpoint.deprecated_topology.as_ref().is_some_and(|map| map.contains_key("kubernetes.io/hostname")) {
-        errs.invalid(
-            format!("{path}.deprecatedTopology"),
-            "kubernetes.io/hostname",
-            "label not allowed, use nodeName instead",
-        );
-    }
-    let zones = endpoint.hints.as_ref().and_then(|hints| hints.for_zones.as_ref()).map_or(0, Vec::len);
-    max_items(zones, MAX_ZONE_HINTS, format_args!("{path}.hints.forZones"), errs);
+    let Some(hints) = &endpoint.hints else { return };
+    max_items(hints.for_zones.as_ref().map_or(0, Vec::len), MAX_HINTS, format_args!("{path}.hints.forZones"), errs);
+    max_items(hints.for_nodes.as_ref().map_or(0, Vec::len), MAX_HINTS, format_args!("{path}.hints.forNodes"), errs);
 }

@@ -10,6 +10,7 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kind::{Kind, names_of, selector_value, value_at};
+use crate::meta::{NameRule, segment_problems};
 use crate::table::{age, column, wide};
 use crate::{ColumnHead, text};
 
@@ -19,6 +20,9 @@ impl Kind for Events {
     type Object = Event;
 
     const NAMES: Names<'static> = Names { short: &["ev"], ..names_of::<Event>("event") };
+    // The name begins with that of the involved object, which may be a role such as `system:node`.
+    const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
+    const QUALIFIED_FINALIZERS: bool = false;
     const CREATE_ON_UPDATE: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[
         column("Last Seen"),

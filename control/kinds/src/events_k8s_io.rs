@@ -8,6 +8,7 @@ use corten_api::status::Status;
 use crate::conditions::ZERO_TIME;
 use crate::events::{Events, validate_event};
 use crate::kind::{Erased, names_of};
+use crate::text;
 use crate::view::View;
 
 pub(crate) struct EventsV1;
@@ -59,6 +60,10 @@ impl View for EventsV1 {
         }
         if old.is_some() {
             return;
+        }
+        // The hub reports a missing name, and accepts any path segment.
+        if let Some(name) = event.metadata.name.as_deref().filter(|name| !name.is_empty()) {
+            text::subdomain(name, "metadata.name", errs);
         }
         if event.event_time.is_none() {
             errs.required("eventTime", "");

@@ -1,5 +1,6 @@
 //! The typed `Kind` trait, and the adapter that erases its type.
 
+use std::mem::take;
 use std::time::Duration;
 
 use corten_api::Typed;
@@ -11,8 +12,9 @@ use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::{Map, Value, json};
 
+use crate::ratchet::drop_stored_errors;
 use crate::table::{AGE, NAME, age};
-use crate::{AnyKind, ColumnHead, Deletion, Operation, ProxyTarget, Row, Subresource, WriteContext, meta, net};
+use crate::{AnyKind, ColumnHead, Deletion, Operation, ProxyTarget, Row, Subresource, WriteContext, meta};
 
 /// A kind's declaration and strategy: defaulting, preparation and validation. The defaults suit a kind with no special
 /// behavior.
@@ -28,6 +30,10 @@ pub(crate) trait Kind: Send + Sync + 'static {
     const COLUMNS: &'static [ColumnHead<'static>];
     /// Validation rule for object names.
     const NAME_RULE: meta::NameRule = meta::NameRule::Subdomain;
+    /// Whether a new finalizer must be a standard one or have a domain.
+    const QUALIFIED_FINALIZERS: bool = true;
+    /// Whether a status update can change the finalizers.
+    const STATUS_SETS_FINALIZERS: bool = false;
     /// Whether `metadata.generation` is incremented on changes outside metadata and status.
     const GENERATION: bool = false;
     const INITIAL_STATUS: InitialStatus = InitialStatus::Empty;
@@ -63,13 +69,21 @@ pub(crate) trait Kind: Send + Sync + 'static {
     fn completed(_object: &Self::Object) -> Option<(&'static str, &'static str)> {
         None
     }
+    /// Whether a change of the metadata increments the generation, as a change of the spec does.
+    fn metadata_changes_generation(_new: &ObjectMeta, _old: &ObjectMeta) -> bool {
+        false
+    }
+    /// Returns a corrected copy of an object that has a valid value which `Object` cannot hold.
+    fn corrected(_object: &Value) -> Option<Value> {
+        None
+    }
     /// Applies defaults.
     fn default(_new: &mut Self::Object) {}
     /// Prepares for create or update: clears fields that clients may not set, and sets server-controlled fields.
     fn prepare(_new: &mut Self::Object, _old: Option<&Self::Object>, _cx: &WriteContext<'_>) -> Result<(), Status> {
         Ok(())
     }
-    /// Validates a create, or an update if `old` is given.
+    /// Validates a create, or an update if `old` is given. An update may keep the errors of the stored object.
     fn validate(_new: &Self::Object, _old: Option<&Self::Object>, _errs: &mut FieldErrors) {}
     /// Returns warnings for a valid object: deprecated fields and likely mistakes.
     fn warnings(_new: &Self::Object, _old: Option<&Self::Object>) -> Vec<String> {
@@ -171,28 +185,56 @@ pub(crate) struct Erased<K>(pub(crate) K);
 impl<K: Kind> Erased<K> {
     pub(crate) fn typed(value: &Value) -> Result<K::Object, Status> {
         // The schema is already checked, so this fails only on values that the Rust type cannot hold.
-        K::Object::from_ref(value).map_err(|error| {
+        K::Object::from_ref(K::corrected(value).as_ref().unwrap_or(value)).map_err(|error| {
             let version = K::NAMES.version;
             let kind = K::NAMES.kind;
             Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {error}"))
         })
     }
 
+    /// Parses an object and applies the defaults. A stored object gets them too, so that a default that was added since
+    /// is not a change by the client.
+    fn typed_with_defaults(value: &Value) -> Result<K::Object, Status> {
+        let mut object = Self::typed(value)?;
+        K::default(&mut object);
+        Ok(object)
+    }
+
     /// Serializes the object, incrementing its generation if the spec changed.
-    fn with_generation(mut object: K::Object, mut old_object: K::Object, old: &Value) -> Result<Value, Status> {
+    fn with_generation(mut object: K::Object, mut old_object: K::Object) -> Result<Value, Status> {
         let mut new = object.to_value().map_err(Status::internal)?;
         if K::GENERATION {
-            let before = old_object.metadata().generation.unwrap_or(1);
-            *old_object.metadata_mut() = ObjectMeta::default();
-            *object.metadata_mut() = ObjectMeta::default();
-            let changed = object != old_object && spec_fields(&new).ne(spec_fields(old)) && {
-                // A newly added default does not count as a change by the client.
-                let old = with_defaults::<K>(old_object)?;
+            let (metadata, old_metadata) = (take(object.metadata_mut()), take(old_object.metadata_mut()));
+            let spec_changed = object != old_object && {
+                let old = old_object.to_value().map_err(Status::internal)?;
                 spec_fields(&new).ne(spec_fields(&old))
             };
-            set_generation(&mut new, before + i64::from(changed));
+            let changed = spec_changed || K::metadata_changes_generation(&metadata, &old_metadata);
+            set_generation(&mut new, old_metadata.generation.unwrap_or(1) + i64::from(changed));
         }
         Ok(new)
+    }
+
+    fn validate_metadata(object: &K::Object, old: Option<&K::Object>, errs: &mut FieldErrors) {
+        let validate = if K::QUALIFIED_FINALIZERS { meta::validate } else { meta::validate_custom };
+        validate(object.metadata(), old.map(Metadata::metadata), K::SCOPE, K::NAME_RULE, errs);
+    }
+
+    /// Returns the old object with the status and metadata of the new one. Owner references and, for most kinds,
+    /// finalizers are kept from the old object, so that permission to write status cannot block or trigger deletion.
+    fn with_status_of(old: &Value, new: &Value) -> Result<K::Object, Status> {
+        let mut merged = old.clone();
+        if let Some(map) = merged.as_object_mut() {
+            put_or_remove(map, "status", new.get("status"));
+            put_or_remove(map, "metadata", new.get("metadata"));
+            if let Some(metadata) = map.get_mut("metadata").and_then(Value::as_object_mut) {
+                put_or_remove(metadata, "ownerReferences", old["metadata"].get("ownerReferences"));
+                if !K::STATUS_SETS_FINALIZERS {
+                    put_or_remove(metadata, "finalizers", old["metadata"].get("finalizers"));
+                }
+            }
+        }
+        Self::typed(&merged)
     }
 
     fn reject_if_invalid(object: &K::Object, errs: &FieldErrors) -> Result<(), Status> {
@@ -240,7 +282,7 @@ impl<K: Kind> AnyKind for Erased<K> {
     }
 
     fn defaulted(&self, object: &Value) -> Result<Value, Status> {
-        with_defaults::<K>(Self::typed(object)?)
+        Self::typed_with_defaults(object)?.to_value().map_err(Status::internal)
     }
 
     fn process(&self, new: Value, operation: Operation<'_>, cx: &WriteContext<'_>) -> Result<Value, Status> {
@@ -256,13 +298,12 @@ impl<K: Kind> AnyKind for Erased<K> {
                         InitialStatus::Requested => {}
                     }
                 }
-                let mut object = Self::typed(&new)?;
-                K::default(&mut object);
+                let mut object = Self::typed_with_defaults(&new)?;
                 if K::GENERATION {
                     object.metadata_mut().generation = Some(1);
                 }
                 K::prepare(&mut object, None, cx)?;
-                meta::validate(object.metadata(), None, K::SCOPE, K::NAME_RULE, &mut errs);
+                Self::validate_metadata(&object, None, &mut errs);
                 K::validate(&object, None, &mut errs);
                 Self::reject_if_invalid(&object, &errs)?;
                 cx.warnings.extend(K::warnings(&object, None));
@@ -273,35 +314,35 @@ impl<K: Kind> AnyKind for Erased<K> {
                 if has_status && let Some(map) = new.as_object_mut() {
                     put_or_remove(map, "status", old.get("status"));
                 }
-                let (mut object, old_object) = (Self::typed(&new)?, Self::typed(old)?);
-                K::default(&mut object);
+                let (mut object, old_object) = (Self::typed_with_defaults(&new)?, Self::typed_with_defaults(old)?);
                 K::prepare(&mut object, Some(&old_object), cx)?;
-                meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
+                Self::validate_metadata(&object, Some(&old_object), &mut errs);
                 K::validate(&object, Some(&old_object), &mut errs);
-                net::ratchet(&mut errs, |errs| K::validate(&old_object, None, errs));
+                drop_stored_errors(&mut errs, |errs| K::validate(&old_object, Some(&old_object), errs));
                 Self::reject_if_invalid(&object, &errs)?;
                 cx.warnings.extend(K::warnings(&object, Some(&old_object)));
-                Self::with_generation(object, old_object, old)
+                Self::with_generation(object, old_object)
             }
             Operation::UpdateStatus { old } => {
-                let (mut object, old_object) = (Self::typed(&with_status_of(old, &new))?, Self::typed(old)?);
+                let (mut object, old_object) = (Self::with_status_of(old, &new)?, Self::typed(old)?);
                 K::prepare_status(&mut object, &old_object, cx)?;
-                meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
+                Self::validate_metadata(&object, Some(&old_object), &mut errs);
                 K::validate_status(&object, &old_object, &mut errs);
-                net::ratchet(&mut errs, |errs| K::validate_status(&old_object, &old_object, errs));
+                drop_stored_errors(&mut errs, |errs| K::validate_status(&old_object, &old_object, errs));
                 Self::reject_if_invalid(&object, &errs)?;
                 object.to_value().map_err(Status::internal)
             }
             Operation::UpdateSubresource { old, subresource } => {
-                let (given, old_object) = (Self::typed(&new)?, Self::typed(old)?);
+                let (given, old_object) = (Self::typed(&new)?, Self::typed_with_defaults(old)?);
                 let object = match K::prepare_subresource(subresource, &given, &old_object, cx)? {
                     Some(object) => object,
-                    None => Self::typed(&with_status_of(old, &new))?,
+                    None => Self::with_status_of(old, &new)?,
                 };
-                meta::validate(object.metadata(), Some(old_object.metadata()), K::SCOPE, K::NAME_RULE, &mut errs);
+                Self::validate_metadata(&object, Some(&old_object), &mut errs);
                 K::validate_subresource(subresource, &object, &old_object, &mut errs);
+                drop_stored_errors(&mut errs, |errs| K::validate(&old_object, Some(&old_object), errs));
                 Self::reject_if_invalid(&object, &errs)?;
-                Self::with_generation(object, old_object, old)
+                Self::with_generation(object, old_object)
             }
         }
     }
@@ -393,27 +434,6 @@ fn with_name_and_age(
     let mut row: Vec<Value> = columns.iter().filter_map(cell).collect();
     row.extend(cells);
     row
-}
-
-/// Returns the old object with the status and metadata of the new one. Owner references and finalizers are kept from
-/// the old object, so that permission to write status cannot block or trigger deletion.
-fn with_status_of(old: &Value, new: &Value) -> Value {
-    let mut merged = old.clone();
-    if let Some(map) = merged.as_object_mut() {
-        put_or_remove(map, "status", new.get("status"));
-        put_or_remove(map, "metadata", new.get("metadata"));
-        if let Some(metadata) = map.get_mut("metadata").and_then(Value::as_object_mut) {
-            for field in ["ownerReferences", "finalizers"] {
-                put_or_remove(metadata, field, old["metadata"].get(field));
-            }
-        }
-    }
-    merged
-}
-
-fn with_defaults<K: Kind>(mut object: K::Object) -> Result<Value, Status> {
-    K::default(&mut object);
-    object.to_value().map_err(Status::internal)
 }
 
 /// Returns the fields that the generation tracks: all except type information, metadata and status.

@@ -18,6 +18,7 @@ impl Kind for Leases {
 
     const NAMES: Names<'static> = names_of::<Lease>("lease");
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const CREATE_ON_UPDATE: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Holder"), AGE];
 

@@ -47,6 +47,7 @@ mod pod_templates;
 mod pods;
 mod priority_classes;
 mod quantities;
+mod ratchet;
 mod rbac;
 mod replica_sets;
 mod replication_controllers;

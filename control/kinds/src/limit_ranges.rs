@@ -22,6 +22,7 @@ impl Kind for LimitRanges {
     type Object = LimitRange;
 
     const NAMES: Names<'static> = Names { short: &["limits"], ..names_of::<LimitRange>("limitrange") };
+    const CREATE_ON_UPDATE: bool = true;
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, CREATED_AT];
 
     fn cells(range: &LimitRange, _now: Timestamp) -> Vec<Value> {

@@ -112,18 +112,20 @@ pub(crate) fn validate_custom(
     validate_annotations(meta.annotations.iter().flatten(), "metadata.annotations", errs);
     validate_finalizers(meta.finalizers.as_deref().unwrap_or_default(), errs);
     let owners = meta.owner_references.as_deref().unwrap_or_default();
-    for (index, owner) in owners.iter().enumerate() {
-        let path = |field: &str| format!("metadata.ownerReferences[{index}].{field}");
-        for (field, value) in
-            [("apiVersion", &owner.api_version), ("kind", &owner.kind), ("name", &owner.name), ("uid", &owner.uid)]
-        {
+    // Upstream's field paths have no index here.
+    for owner in owners {
+        for (field, value, why) in [
+            ("apiVersion", &owner.api_version, "version must not be empty"),
+            ("kind", &owner.kind, "must not be empty"),
+            ("name", &owner.name, "must not be empty"),
+            ("uid", &owner.uid, "must not be empty"),
+        ] {
             if value.is_empty() {
-                errs.invalid(path(field), value, "must not be empty");
+                errs.invalid(format!("metadata.ownerReferences.{field}"), value, why);
             }
         }
         if owner.api_version == "v1" && owner.kind == "Event" {
-            let why = "/v1, Kind=Event is disallowed from being an owner";
-            invalid_value(owner, why, &format!("metadata.ownerReferences[{index}]"), errs);
+            invalid_value(owner, "/v1, Kind=Event is disallowed from being an owner", "metadata.ownerReferences", errs);
         }
     }
     let mut controllers = owners.iter().filter(|owner| owner.controller == Some(true));

@@ -60,6 +60,13 @@ impl Kind for Namespaces {
         }
     }
 
+    fn prepare_status(new: &mut Namespace, _old: &Namespace, _cx: &WriteContext<'_>) -> Result<(), Status> {
+        // Network policies and webhooks select by the name label, so a status update must not remove it either.
+        Self::default(new);
+        new.status.get_or_insert_default().phase.get_or_insert_with(|| "Active".to_owned());
+        Ok(())
+    }
+
     fn validate_status(new: &Namespace, _old: &Namespace, errs: &mut FieldErrors) {
         let phase = new.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
         let terminating = new.metadata.deletion_timestamp.is_some();

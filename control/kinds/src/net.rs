@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use corten_api::IntOrString;
-use corten_api::field::{FieldError, FieldErrors, Problem};
+use corten_api::field::FieldErrors;
 use corten_api::label;
 
 use crate::text;
@@ -19,8 +19,6 @@ const CIDR_LEADING_ZEROS: &str = "must not have leading 0s in IP or prefix lengt
 const MAPPED_IP: &str = "must not be an IPv4-mapped IPv6 address";
 const MAPPED_CIDR: &str = "must not have an IPv4-mapped IPv6 address";
 const HOST_BITS: &str = "must not have bits set beyond the prefix length";
-/// Errors of strict IP and CIDR validation, for values that older versions accepted.
-const STRICT: &[&str] = &[IP_LEADING_ZEROS, CIDR_LEADING_ZEROS, MAPPED_IP, MAPPED_CIDR, HOST_BITS];
 
 /// Validates an IP address. Returns `None`, with an error added, if it cannot be parsed.
 pub(crate) fn validate_ip(text: &str, path: &str, errs: &mut FieldErrors) -> Option<IpAddr> {
@@ -47,17 +45,6 @@ fn strip_leading_zeros(text: &str) -> String {
         if is_zero { format!("0{rest}") } else { rest.to_owned() }
     };
     text.split_inclusive(['.', '/']).map(strip).collect()
-}
-
-/// Ratchets strict IP validation, and that of the names in `secretKeyRef` and `configMapKeyRef`, which earlier releases
-/// stored unchecked: drops errors that the old object also has. `validate_old` validates the old object.
-pub(crate) fn ratchet(errs: &mut FieldErrors, validate_old: impl FnOnce(&mut FieldErrors)) {
-    let is_strict = |error: &FieldError| matches!(&error.problem, Problem::Invalid(_, why) if STRICT.contains(&&**why) || error.field.ends_with("KeyRef.name"));
-    if errs.0.iter().any(is_strict) {
-        let mut before = FieldErrors::default();
-        validate_old(&mut before);
-        errs.0.retain(|error| !is_strict(error) || before.0.iter().all(|old| old.problem != error.problem));
-    }
 }
 
 /// Parses a CIDR such as 10.0.0.0/8 into its unmasked address and prefix length.
@@ -111,10 +98,7 @@ pub(crate) fn validate_port_number(number: i32, path: &str, errs: &mut FieldErro
 
 /// Returns the validation errors of a port name.
 pub(crate) fn port_name_problems(name: &str) -> Vec<String> {
-    let mut problems = Vec::new();
-    if name.len() > 15 {
-        problems.push("must be no more than 15 bytes".to_owned());
-    }
+    let mut problems = text::too_long(name, 15);
     if !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-') {
         problems.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());
     }
@@ -195,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_addresses_are_rejected_with_ratcheting() {
+    fn ambiguous_addresses_are_rejected() {
         let mut errs = FieldErrors::default();
         for text in ["x", "10.0.0.1", "010.0.0.1", "::ffff:10.0.0.1", "2001:0db8::1"] {
             validate_ip(text, "ip", &mut errs);
@@ -214,12 +198,6 @@ mod tests {
             cidr: Invalid value: "10.0.0.0/08": must not have leading 0s in IP or prefix length
             cidr: Invalid value: "::ffff:10.0.0.0/104": must not have an IPv4-mapped IPv6 address"#]]
         .assert_eq(&lines(&errs));
-        ratchet(&mut errs, |old| {
-            for text in ["x", "10.0.0.1/8", "10.0.0.0/08"] {
-                validate_cidr(text, "was", old);
-            }
-        });
-        assert_eq!(errs.0.len(), 6, "{}", lines(&errs));
     }
 
     #[test]

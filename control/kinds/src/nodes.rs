@@ -7,12 +7,13 @@ use corten_api::field::FieldErrors;
 use corten_api::ip_family::IpFamily;
 use corten_api::names::Names;
 use corten_api::quantity::Quantity;
+use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::Value;
 
 use crate::kind::{InitialStatus, Kind, names_of, selector_value, value_at};
 use crate::table::{AGE, NAME, column, or_none, wide};
-use crate::{ColumnHead, ProxyTarget, Subresource, net, text};
+use crate::{ColumnHead, ProxyTarget, Subresource, WriteContext, net, text};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 /// Label whose value is the node's role.
@@ -83,17 +84,29 @@ impl Kind for Nodes {
     fn default(node: &mut Node) {
         if let Some(spec) = &mut node.spec {
             match (&spec.pod_cidr, &spec.pod_cidrs) {
-                (Some(range), None) if !range.is_empty() => spec.pod_cidrs = Some(vec![range.clone()]),
+                // An older client knows only `podCIDR`, so that wins.
+                (Some(range), ranges) if !range.is_empty() && ranges.iter().flatten().next() != Some(range) => {
+                    spec.pod_cidrs = Some(vec![range.clone()]);
+                }
                 (None, Some(ranges)) => spec.pod_cidr = ranges.first().cloned(),
                 _ => {}
             }
         }
-        if let Some(status) = &mut node.status
-            && status.allocatable.as_ref().is_none_or(BTreeMap::is_empty)
-            && status.capacity.is_some()
-        {
-            status.allocatable = status.capacity.clone();
+        default_allocatable(node);
+    }
+
+    fn prepare(new: &mut Node, old: Option<&Node>, _cx: &WriteContext<'_>) -> Result<(), Status> {
+        // Dynamic kubelet configuration was removed in Kubernetes v1.24.
+        let was_set = old.and_then(|old| old.spec.as_ref()).is_some_and(|spec| spec.config_source.is_some());
+        if let Some(spec) = new.spec.as_mut().filter(|_| !was_set) {
+            spec.config_source = None;
         }
+        Ok(())
+    }
+
+    fn prepare_status(new: &mut Node, _old: &Node, _cx: &WriteContext<'_>) -> Result<(), Status> {
+        default_allocatable(new);
+        Ok(())
     }
 
     fn validate(node: &Node, old: Option<&Node>, errs: &mut FieldErrors) {
@@ -104,9 +117,11 @@ impl Kind for Nodes {
         for (index, range) in ranges.iter().enumerate() {
             net::validate_cidr(range, &format!("spec.podCIDRs[{index}]"), errs);
         }
-        if ranges.len() > 2 {
+        if ranges.len() > 2
+            || matches!(ranges, [first, second] if IpFamily::of_text(first) == IpFamily::of_text(second))
+        {
             let why = "may specify no more than one CIDR for each IP family";
-            errs.invalid("spec.podCIDRs", ranges, why);
+            text::invalid_value(&ranges, why, "spec.podCIDRs", errs);
         }
         let Some(before) = old.map(|old| old.spec.as_ref().unwrap_or(&empty)) else { return };
         // Unlike upstream, a node of a cluster that becomes dual-stack gains the other family in place.
@@ -122,8 +137,8 @@ impl Kind for Nodes {
         if given && before.provider_id != spec.provider_id {
             errs.forbidden("spec.providerID", "node updates may not change providerID except from \"\" to valid");
         }
-        if before.external_id != spec.external_id || before.config_source != spec.config_source {
-            errs.forbidden("", "node updates may only change labels, taints, or capacity");
+        if before.external_id != spec.external_id {
+            errs.forbidden("spec.externalID", "may not be updated");
         }
     }
 
@@ -154,6 +169,15 @@ impl Kind for Nodes {
             text if text.is_empty() => "false".to_owned(),
             text => text,
         }
+    }
+}
+
+fn default_allocatable(node: &mut Node) {
+    if let Some(status) = &mut node.status
+        && status.allocatable.as_ref().is_none_or(BTreeMap::is_empty)
+        && status.capacity.is_some()
+    {
+        status.allocatable = status.capacity.clone();
     }
 }
 

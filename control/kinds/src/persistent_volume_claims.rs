@@ -8,16 +8,15 @@ use corten_api::field::FieldErrors;
 use corten_api::local_volume::CONVERTED_ANNOTATION;
 use corten_api::names::Names;
 use corten_api::quantity::Quantity;
-use corten_api::selector::Labels;
 use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::Value;
 
 use crate::access_modes::CLASS_ANNOTATION;
 use crate::kind::{Kind, names_of};
-use crate::persistent_volumes::{VOLUME_MODES, validate_attributes_class_update};
+use crate::persistent_volumes::VOLUME_MODES;
 use crate::table::{AGE, NAME, column, wide};
-use crate::{ColumnHead, Subresource, WriteContext, access_modes, common_warnings, quantities, text};
+use crate::{ColumnHead, Subresource, WriteContext, access_modes, common_warnings, quantities, selectors, text};
 
 const RESIZE_STATUSES: [&str; 5] = [
     "ControllerResizeInProgress",
@@ -83,8 +82,9 @@ impl Kind for PersistentVolumeClaims {
         if old.is_none() {
             let phase = Some("Pending".to_owned());
             new.status = Some(PersistentVolumeClaimStatus { phase, ..PersistentVolumeClaimStatus::default() });
-            normalize_data_source(new.spec.get_or_insert_default());
         }
+        // A client that resubmits its manifest has only one of the two fields.
+        normalize_data_source(new.spec.get_or_insert_default());
         Ok(())
     }
 
@@ -149,18 +149,11 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeClaimSpec, path: &str, errs: 
     if modes.is_empty() {
         errs.required(at("accessModes"), "at least 1 access mode is required");
     }
-    if let Some(selector) = &spec.selector
-        && let Err(error) = Labels::from_selector(selector)
-    {
-        errs.invalid(at("selector"), error.0, "invalid label selector");
-    }
+    selectors::validate_optional(spec.selector.as_ref(), &at("selector"), errs);
     access_modes::validate(modes, &at("accessModes"), errs);
     match storage(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref())) {
         None => errs.required(at("resources[storage]"), ""),
-        Some(amount) => {
-            quantities::validate_quantity("storage", amount, &at("resources[storage]"), errs);
-            quantities::validate_positive(amount, &at("resources[storage]"), errs);
-        }
+        Some(amount) => quantities::validate_positive(amount, &at("resources[storage]"), errs),
     }
     for (field, class) in [
         ("storageClassName", &spec.storage_class_name),
@@ -222,10 +215,17 @@ fn validate_update(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, e
     if before.volume_name.as_deref().is_none_or(str::is_empty) {
         allowed.volume_name.clone_from(&before.volume_name);
     }
-    // A claim created when there was no default class may be assigned one retroactively.
-    let beta = old.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(CLASS_ANNOTATION));
-    if before.storage_class_name.is_none() && !beta {
+    // A claim without a class may be assigned one retroactively, or the one that its deprecated annotation names.
+    let [annotated, old_annotated] =
+        [claim, old].map(|claim| claim.metadata.annotations.as_ref().and_then(|all| all.get(CLASS_ANNOTATION)));
+    let gains_class = before.storage_class_name.is_none()
+        && old_annotated.is_none_or(|class| spec.storage_class_name.as_ref() == Some(class));
+    if gains_class {
         allowed.storage_class_name = None;
+    }
+    let [class, old_class] = [annotated, old_annotated].map(|class| class.map_or("", String::as_str));
+    if class != old_class && !(gains_class && annotated.is_none()) {
+        errs.invalid(format!("metadata.annotations.{CLASS_ANNOTATION}"), class, text::IMMUTABLE);
     }
     // Admission checks that the claim's volume has been converted.
     let converted = claim.metadata.annotations.as_ref().and_then(|all| all.get(CONVERTED_ANNOTATION));
@@ -253,6 +253,15 @@ fn validate_update(claim: &PersistentVolumeClaim, old: &PersistentVolumeClaim, e
         errs.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity");
     }
     text::unchanged(&spec.volume_mode, &before.volume_mode, "volumeMode", errs);
-    let (class, old_class) = (&spec.volume_attributes_class_name, &before.volume_attributes_class_name);
-    validate_attributes_class_update(class.as_deref(), old_class.as_deref(), errs);
+    // A VolumeAttributesClass can be withdrawn until it has been applied.
+    let is_applied = old.status.as_ref().is_some_and(|status| status.current_volume_attributes_class_name.is_some());
+    if is_applied && spec.volume_attributes_class_name != before.volume_attributes_class_name {
+        let value = match spec.volume_attributes_class_name.as_deref() {
+            None => "nil",
+            Some("") => "empty string",
+            Some(_) => return,
+        };
+        let why = format!("update to {value} is forbidden when status.currentVolumeAttributesClassName is not nil");
+        errs.forbidden("spec.volumeAttributesClassName", why);
+    }
 }

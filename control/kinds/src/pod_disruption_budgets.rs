@@ -8,6 +8,7 @@ use corten_base::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kind::{Kind, names_of};
+use crate::meta::{NameRule, segment_problems};
 use crate::table::{AGE, NAME, column, number};
 use crate::{ColumnHead, Subresource, WriteContext, conditions, counts, selectors, text};
 
@@ -17,7 +18,9 @@ impl Kind for PodDisruptionBudgets {
     type Object = PodDisruptionBudget;
 
     const NAMES: Names<'static> = Names { short: &["pdb"], ..names_of::<PodDisruptionBudget>("poddisruptionbudget") };
+    const NAME_RULE: NameRule = NameRule::Custom(segment_problems);
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, column("Min Available"), column("Max Unavailable"), number("Allowed Disruptions"), AGE];

@@ -40,7 +40,7 @@ impl Kind for PodTemplates {
     }
 
     fn validate(new: &PodTemplate, _old: Option<&PodTemplate>, errs: &mut FieldErrors) {
-        template::validate(&new.template.clone().unwrap_or_default(), "template", errs);
+        template::validate(&new.template.clone().unwrap_or_default(), &new.metadata, "template", errs);
     }
 
     fn warnings(new: &PodTemplate, old: Option<&PodTemplate>) -> Vec<String> {

@@ -58,7 +58,7 @@ impl Kind for ReplicaSets {
         counts::not_negative(spec.replicas, "spec.replicas", errs);
         counts::not_negative(spec.min_ready_seconds, "spec.minReadySeconds", errs);
         template::validate_selector(&spec.selector, errs);
-        template::validate_replicas(&spec.selector, &spec.template.clone().unwrap_or_default(), errs);
+        template::validate_replicas(&spec.selector, &spec.template.clone().unwrap_or_default(), &set.metadata, errs);
         let before = old.and_then(|old| old.spec.as_ref()).map(|spec| &spec.selector);
         template::validate_selector_update(&spec.selector, before, errs);
     }

@@ -74,7 +74,7 @@ impl Kind for ReplicationControllers {
         let path = "spec.template";
         let Some(template) = &spec.template else { return errs.required(path, "") };
         template::validate_map_match(&selector, template, path, errs);
-        template::validate(template, path, errs);
+        template::validate(template, &new.metadata, path, errs);
         template::validate_long_running(template, "ReplicationController", path, errs);
     }
 

@@ -16,7 +16,9 @@ impl Kind for RuntimeClasses {
     type Object = RuntimeClass;
 
     const NAMES: Names<'static> = names_of::<RuntimeClass>("runtimeclass");
+    const CREATE_ON_UPDATE: bool = true;
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, column("Handler"), AGE];
 
     fn cells(class: &RuntimeClass, _now: Timestamp) -> Vec<Value> {

@@ -80,7 +80,6 @@ fn required_keys(kind: &str) -> &'static [&'static str] {
     match kind {
         "kubernetes.io/dockercfg" => &[".dockercfg"],
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
-        "kubernetes.io/ssh-auth" => &["ssh-privatekey"],
         "kubernetes.io/tls" => &["tls.crt", "tls.key"],
         _ => &[],
     }
@@ -91,7 +90,7 @@ fn validate_contents(secret: &Secret, errs: &mut FieldErrors) {
     let data = |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map(|bytes| bytes.0.as_slice());
     let json = |key: &str, errs: &mut FieldErrors| {
         if let Some(bytes) = data(key)
-            && let Err(error) = serde_json::from_slice::<serde_json::Map<String, Value>>(bytes)
+            && let Err(error) = serde_json::from_slice::<Option<serde_json::Map<String, Value>>>(bytes)
         {
             errs.invalid(format!("data[{key}]"), "<secret contents redacted>", error.to_string());
         }
@@ -102,6 +101,9 @@ fn validate_contents(secret: &Secret, errs: &mut FieldErrors) {
         "kubernetes.io/basic-auth" if data("username").is_none() && data("password").is_none() => {
             errs.required("data[username]", "");
             errs.required("data[password]", "");
+        }
+        "kubernetes.io/ssh-auth" if data("ssh-privatekey").is_none_or(<[u8]>::is_empty) => {
+            errs.required("data[ssh-privatekey]", "");
         }
         "kubernetes.io/service-account-token" => {
             const ACCOUNT: &str = "kubernetes.io/service-account.name";

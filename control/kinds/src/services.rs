@@ -1,11 +1,9 @@
 //! Service strategy, including cluster IP and node port allocation.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use corten_api::api::core::v1::{
-    LoadBalancerIngress, LoadBalancerStatus, Service, ServicePort, ServiceSpec, ServiceStatus,
-};
+use corten_api::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Service, ServiceSpec, ServiceStatus};
 use corten_api::field::FieldErrors;
 use corten_api::names::Names;
 use corten_api::networks;
@@ -15,17 +13,20 @@ use serde_json::{Value, json};
 
 use crate::kind::{Kind, names_of};
 use crate::meta::NameRule;
+use crate::ratchet::drop_stored_errors;
 use crate::table::{AGE, NAME, column, labels, or_none, wide};
-use crate::{Claims, ColumnHead, ProxyTarget, Subresource, WriteContext, net, text};
+use crate::{ColumnHead, ProxyTarget, Subresource, WriteContext, net, text};
 
 mod cluster_ips;
 mod families;
+mod node_ports;
 mod rules;
 
 pub(crate) use rules::{is_api_server_service, validate_endpoint_ip};
 
-/// The node port range.
-const NODE_PORTS: std::ops::RangeInclusive<i32> = 30_000..=32_767;
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 
 pub(crate) struct Services;
 
@@ -41,6 +42,8 @@ impl Kind for Services {
     const COLUMNS: &'static [ColumnHead<'static>] =
         &[NAME, column("Type"), column("Cluster-IP"), column("External-IP"), column("Port(s)"), AGE, wide("Selector")];
     const NAME_RULE: NameRule = NameRule::Label;
+    // The service controller of cloud providers adds and removes its finalizer with a patch of the status.
+    const STATUS_SETS_FINALIZERS: bool = true;
     const FIELDS: &'static [&'static str] = &["spec.clusterIP", "spec.type"];
 
     fn cells(service: &Service, _now: Timestamp) -> Vec<Value> {
@@ -80,33 +83,43 @@ impl Kind for Services {
         if let Some(before) = before {
             rules::drop_type_dependent_fields(spec, before);
         }
+        if spec.type_.as_deref() != Some("LoadBalancer") {
+            new.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus::default());
+        }
         rules::normalize_cluster_ips(spec, before);
         // Skip allocation for an invalid spec; `validate` reports these errors with the others.
         let mut errs = FieldErrors::default();
         rules::validate(spec, before, &mut errs);
         if let Some(before) = before {
-            net::ratchet(&mut errs, |errs| rules::validate(before, None, errs));
+            drop_stored_errors(&mut errs, |errs| rules::validate(before, Some(before), errs));
         }
         if !errs.is_empty() {
             return Ok(());
         }
-        if spec.type_.as_deref() != Some("ExternalName") {
+        if spec.type_.as_deref() == Some("ExternalName") {
+            spec.internal_traffic_policy = None;
+        } else {
             families::init_ip_families(spec, before, cx.claims.service_families(), &mut errs);
             Status::check_fields(&Self::NAMES, &name, &errs)?;
             cluster_ips::allocate(spec, before, &name, cx.claims)?;
         }
-        allocate_node_ports(spec, before, cx.claims).ok_or_else(|| exhausted(&name, "node port"))?;
-        allocate_health_check_node_port(spec, before, cx.claims)
-            .ok_or_else(|| exhausted(&name, "health check node port"))
+        node_ports::allocate(spec, before, cx.claims).ok_or_else(|| exhausted(&name, "node port"))?;
+        node_ports::allocate_health_check(spec, cx.claims).ok_or_else(|| exhausted(&name, "health check node port"))
+    }
+
+    fn prepare_status(new: &mut Service, _old: &Service, _cx: &WriteContext<'_>) -> Result<(), Status> {
+        let balancer = new.status.get_or_insert_default().load_balancer.get_or_insert_default();
+        for entry in balancer.ingress.iter_mut().flatten().filter(|entry| entry.ip.is_some()) {
+            entry.ip_mode.get_or_insert_with(|| "VIP".to_owned());
+        }
+        Ok(())
     }
 
     fn validate(service: &Service, old: Option<&Service>, errs: &mut FieldErrors) {
         let Some(spec) = &service.spec else { return };
         rules::validate(spec, old.and_then(|old| old.spec.as_ref()), errs);
-        if let Some(text) = service.metadata.annotations.as_ref().and_then(|all| all.get(networks::ANNOTATION))
-            && let Err(why) = networks::parse(text)
-        {
-            errs.invalid(format!("metadata.annotations[{}]", networks::ANNOTATION), text, why);
+        if let Some(annotations) = &service.metadata.annotations {
+            validate_annotations(annotations, spec, errs);
         }
     }
 
@@ -115,7 +128,8 @@ impl Kind for Services {
         let entries = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
         let balanced = new.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
         if !balanced && !entries.is_empty() {
-            errs.forbidden("status.loadBalancer.ingress", "may only be used when `spec.type` is LoadBalancer");
+            return errs
+                .forbidden("status.loadBalancer.ingress", "may only be used when `spec.type` is 'LoadBalancer'");
         }
         for (index, entry) in entries.iter().enumerate() {
             let path = format!("status.loadBalancer.ingress[{index}]");
@@ -134,14 +148,16 @@ impl Kind for Services {
             }
             if let Some(name) = entry.hostname.as_deref().filter(|name| !name.is_empty()) {
                 text::subdomain(name, format_args!("{path}.hostname"), errs);
+                if name.parse::<IpAddr>().is_ok() {
+                    errs.invalid(format!("{path}.hostname"), name, "must be a DNS name, not an IP address");
+                }
             }
         }
     }
 
     fn warnings(service: &Service, _old: Option<&Service>) -> Vec<String> {
-        let old = "service.kubernetes.io/topology-aware-hints";
-        let hinted = service.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(old));
-        let text = format!("annotation {old} is deprecated, please use service.kubernetes.io/topology-mode instead");
+        let hinted = service.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(TOPOLOGY_HINTS));
+        let text = format!("annotation {TOPOLOGY_HINTS} is deprecated, please use {TOPOLOGY_MODE} instead");
         let texts = hinted.then_some(text).into_iter();
         texts.chain(service.spec.iter().flat_map(rules::warnings)).collect()
     }
@@ -158,6 +174,32 @@ impl Kind for Services {
         let health = spec["healthCheckNodePort"].as_i64().filter(|&number| number > 0);
         let claims = ips.chain(ports).chain(health.map(|number| format!("nodeport/TCP/{number}")));
         claims.collect::<BTreeSet<String>>().into_iter().collect()
+    }
+}
+
+fn validate_annotations(annotations: &BTreeMap<String, String>, spec: &ServiceSpec, errs: &mut FieldErrors) {
+    let path = |key: &str| format!("metadata.annotations[{key}]");
+    if let Some(text) = annotations.get(networks::ANNOTATION)
+        && let Err(why) = networks::parse(text)
+    {
+        errs.invalid(path(networks::ANNOTATION), text, why);
+    }
+    if let (Some(mode), Some(hints)) = (annotations.get(TOPOLOGY_MODE), annotations.get(TOPOLOGY_HINTS))
+        && mode != hints
+    {
+        let why = format!("must match annotations[{TOPOLOGY_HINTS}] when both are specified");
+        errs.invalid(path(TOPOLOGY_MODE), mode, why);
+    }
+    // The field takes precedence over the annotation.
+    if let Some(ranges) = annotations.get(SOURCE_RANGES)
+        && spec.load_balancer_source_ranges.as_ref().is_none_or(Vec::is_empty)
+    {
+        if spec.type_.as_deref() != Some("LoadBalancer") {
+            errs.forbidden(path(SOURCE_RANGES), rules::ONLY_LOAD_BALANCER);
+        }
+        for range in ranges.split(',').filter(|_| !ranges.trim().is_empty()) {
+            net::validate_cidr(range.trim(), &path(SOURCE_RANGES), errs);
+        }
     }
 }
 
@@ -183,53 +225,4 @@ fn external_ip_cell(service: &Service, spec: &ServiceSpec) -> String {
 
 fn exhausted(name: &str, what: &str) -> Status {
     Status::internal(format!("failed to allocate a {what} for service {name:?}: the range is full"))
-}
-
-/// Allocates a node port for each service port that needs one. Returns `None` if the range is exhausted.
-fn allocate_node_ports(spec: &mut ServiceSpec, before: Option<&ServiceSpec>, claims: &dyn Claims) -> Option<()> {
-    let kind = spec.type_.as_deref().unwrap_or_default();
-    let needs_node_ports =
-        kind == "NodePort" || (kind == "LoadBalancer" && spec.allocate_load_balancer_node_ports != Some(false));
-    let mut taken: HashSet<i32> = spec.ports.iter().flatten().filter_map(|port| port.node_port).collect();
-    for port in spec.ports.iter_mut().flatten() {
-        if !needs_node_ports || port.node_port.is_some_and(|number| number != 0) {
-            continue;
-        }
-        let same = |old: &&ServicePort| old.port == port.port && old.protocol == port.protocol;
-        let previous = before.and_then(|before| before.ports.iter().flatten().find(same)).and_then(|old| old.node_port);
-        let protocol = port.protocol.clone().unwrap_or_default();
-        let number =
-            previous.filter(|number| !taken.contains(number)).or_else(|| free_port(&protocol, &taken, claims))?;
-        taken.insert(number);
-        port.node_port = Some(number);
-    }
-    Some(())
-}
-
-/// Allocates `healthCheckNodePort`, on which a load balancer with the `Local` traffic policy probes each node for local
-/// endpoints.
-fn allocate_health_check_node_port(
-    spec: &mut ServiceSpec,
-    before: Option<&ServiceSpec>,
-    claims: &dyn Claims,
-) -> Option<()> {
-    if !rules::needs_health_check(spec) {
-        return Some(());
-    }
-    let set = |spec: &ServiceSpec| spec.health_check_node_port.filter(|number| *number != 0);
-    if let Some(number) = set(spec).or_else(|| before.and_then(set)) {
-        spec.health_check_node_port = Some(number);
-        return Some(());
-    }
-    let taken = spec.ports.iter().flatten().filter_map(|port| port.node_port).collect();
-    spec.health_check_node_port = Some(free_port("TCP", &taken, claims)?);
-    Some(())
-}
-
-fn free_port(protocol: &str, taken: &HashSet<i32>, claims: &dyn Claims) -> Option<i32> {
-    let count = NODE_PORTS.end() - NODE_PORTS.start() + 1;
-    let start = i32::try_from(claims.random(usize::try_from(count).ok()?)).ok()?;
-    (0..count)
-        .map(|step| NODE_PORTS.start() + (start + step) % count)
-        .find(|number| !taken.contains(number) && claims.is_free(&format!("nodeport/{protocol}/{number}")))
 }

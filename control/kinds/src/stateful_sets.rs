@@ -8,6 +8,7 @@ use corten_api::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimStatus, PersistentVolumeClaimVolumeSource, PodTemplateSpec, Volume,
 };
 use corten_api::field::FieldErrors;
+use corten_api::meta::ObjectMeta;
 use corten_api::names::Names;
 use corten_api::status::Status;
 use corten_base::Timestamp;
@@ -17,7 +18,7 @@ use crate::kind::{Kind, names_of};
 use crate::meta::NameRule;
 use crate::pods::template;
 use crate::table::{AGE, NAME, column, containers, wide};
-use crate::{ColumnHead, Subresource, WriteContext, counts, text};
+use crate::{ColumnHead, Subresource, WriteContext, common_warnings, counts, persistent_volume_claims, text};
 
 const ROLLING: &str = "RollingUpdate";
 const FORBIDDEN_UPDATE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
@@ -40,6 +41,18 @@ impl Kind for StatefulSets {
         let ready = set.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0);
         let (names, images) = containers(spec.template.spec.as_ref());
         vec![format!("{ready}/{}", spec.replicas.unwrap_or(1)).into(), names.into(), images.into()]
+    }
+
+    /// Replaces any `apiVersion` and `kind` of a claim template with those of a claim.
+    fn corrected(set: &Value) -> Option<Value> {
+        const TYPE: [(&str, &str); 2] = [("apiVersion", "v1"), ("kind", "PersistentVolumeClaim")];
+        let is_mistyped = |claim: &Value| TYPE.iter().any(|(key, right)| claim.get(key).is_some_and(|is| is != right));
+        let claims = set["spec"]["volumeClaimTemplates"].as_array()?;
+        let mut set = claims.iter().any(is_mistyped).then(|| set.clone())?;
+        for claim in set["spec"]["volumeClaimTemplates"].as_array_mut()?.iter_mut().filter_map(Value::as_object_mut) {
+            claim.extend(TYPE.map(|(key, right)| (key.to_owned(), right.into())));
+        }
+        Some(set)
     }
 
     fn default(set: &mut StatefulSet) {
@@ -75,7 +88,7 @@ impl Kind for StatefulSets {
     fn validate(set: &StatefulSet, old: Option<&StatefulSet>, errs: &mut FieldErrors) {
         let Some(spec) = &set.spec else { return };
         let before = old.and_then(|old| old.spec.as_ref());
-        validate_spec(spec, before, errs);
+        validate_spec(spec, &set.metadata, errs);
         if let Some(before) = before
             && reset_mutable_fields(spec, before) != *before
         {
@@ -84,7 +97,13 @@ impl Kind for StatefulSets {
     }
 
     fn warnings(new: &StatefulSet, old: Option<&StatefulSet>) -> Vec<String> {
-        template::warnings(template_of(new), old.and_then(template_of), "spec.template")
+        let mut warnings = template::warnings(template_of(new), old.and_then(template_of), "spec.template");
+        let Some(spec) = &new.spec else { return warnings };
+        for (index, claim) in spec.volume_claim_templates.iter().flatten().enumerate() {
+            let path = format!("spec.volumeClaimTemplates[{index}]");
+            warnings.extend(claim.spec.iter().flat_map(|claim| common_warnings::claim(claim, &path)));
+        }
+        warnings
     }
 
     fn validate_status(new: &StatefulSet, old: &StatefulSet, errs: &mut FieldErrors) {
@@ -139,7 +158,7 @@ fn reset_mutable_fields(new: &StatefulSetSpec, old: &StatefulSetSpec) -> Statefu
     }
 }
 
-fn validate_spec(spec: &StatefulSetSpec, old: Option<&StatefulSetSpec>, errs: &mut FieldErrors) {
+fn validate_spec(spec: &StatefulSetSpec, metadata: &ObjectMeta, errs: &mut FieldErrors) {
     match spec.pod_management_policy.as_deref().unwrap_or_default() {
         "" => errs.required("spec.podManagementPolicy", ""),
         "OrderedReady" | "Parallel" => {}
@@ -151,33 +170,31 @@ fn validate_spec(spec: &StatefulSetSpec, old: Option<&StatefulSetSpec>, errs: &m
     if let Some(policy) = &spec.persistent_volume_claim_retention_policy {
         validate_retention(policy, errs);
     }
+    for (index, claim) in spec.volume_claim_templates.iter().flatten().enumerate() {
+        let path = format!("spec.volumeClaimTemplates[{index}].spec");
+        claim.spec.iter().for_each(|claim| persistent_volume_claims::validate_spec(claim, &path, errs));
+    }
     counts::not_negative(spec.replicas, "spec.replicas", errs);
     counts::not_negative(spec.min_ready_seconds, "spec.minReadySeconds", errs);
     counts::not_negative(spec.revision_history_limit, "spec.revisionHistoryLimit", errs);
     let start = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start);
     counts::not_negative(start, "spec.ordinals.start", errs);
-    if let Some(service) = spec.service_name.as_deref().filter(|name| !name.is_empty())
-        && old.is_none()
-    {
+    if let Some(service) = spec.service_name.as_deref().filter(|name| !name.is_empty()) {
         text::dns_label(service, "spec.serviceName", errs);
     }
     template::validate_selector(&spec.selector, errs);
     template::validate_match(&spec.selector, &spec.template, "spec.template", errs);
-    // Ratcheting: an unchanged invalid template must not block scaling.
-    if old.is_none_or(|old| old.template != spec.template) {
-        template::validate(&with_claims(spec), "spec.template", errs);
-    } else {
-        template::validate_metadata(&spec.template, "spec.template", errs);
-    }
+    template::validate(&effective_template(spec), metadata, "spec.template", errs);
     template::validate_long_running(&spec.template, "StatefulSet", "spec.template", errs);
 }
 
-/// Returns the template with a volume for each claim template, replacing any volume of the same name, as in the set's
-/// pods.
-fn with_claims(spec: &StatefulSetSpec) -> PodTemplateSpec {
+/// Returns the template as the controller uses it: without a hostname or subdomain, which it sets, and with a volume for
+/// each claim template, replacing any volume of the same name.
+fn effective_template(spec: &StatefulSetSpec) -> PodTemplateSpec {
     let mut template = spec.template.clone();
     let claims = spec.volume_claim_templates.iter().flatten().filter_map(|claim| claim.metadata.name.clone());
     if let Some(pod) = &mut template.spec {
+        (pod.hostname, pod.subdomain) = (None, None);
         for name in claims {
             let volumes = pod.volumes.get_or_insert_default();
             let source = PersistentVolumeClaimVolumeSource { claim_name: name.clone(), ..Default::default() };

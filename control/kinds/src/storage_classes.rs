@@ -72,16 +72,9 @@ impl Kind for StorageClasses {
         text::one_of(class.volume_binding_mode.as_deref(), &modes, "volumeBindingMode", errs);
         validate_topologies(class.allowed_topologies.as_deref().unwrap_or_default(), "allowedTopologies", errs);
         let Some(old) = old else { return };
-        let none = BTreeMap::new();
-        if class.parameters.as_ref().unwrap_or(&none) != old.parameters.as_ref().unwrap_or(&none) {
-            errs.forbidden("parameters", "updates to parameters are forbidden.");
-        }
-        if class.provisioner != old.provisioner {
-            errs.forbidden("provisioner", "updates to provisioner are forbidden.");
-        }
-        if class.reclaim_policy != old.reclaim_policy {
-            errs.forbidden("reclaimPolicy", "updates to reclaimPolicy are forbidden.");
-        }
+        text::unchanged(&class.parameters, &old.parameters, "parameters", errs);
+        text::unchanged(&class.provisioner, &old.provisioner, "provisioner", errs);
+        text::unchanged(&class.reclaim_policy, &old.reclaim_policy, "reclaimPolicy", errs);
         text::unchanged(&class.volume_binding_mode, &old.volume_binding_mode, "volumeBindingMode", errs);
     }
 }

@@ -3,9 +3,12 @@
 mod golden;
 mod networking;
 mod pods;
+mod resize;
 mod services;
 mod status;
 mod storage;
+mod stored;
+mod strategies;
 mod workloads;
 
 use std::net::IpAddr;
@@ -174,10 +177,10 @@ fn validation_errors_include_field_paths() {
         Pod "A_b" is invalid: [metadata.name: Invalid value: "A_b": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*'), spec.containers: Required value]
         Pod "a" is invalid: [spec.containers[0].ports[0].containerPort: Invalid value: 70000: must be between 1 and 65535, inclusive, spec.containers[0].volumeMounts[0].name: Not found: "v", spec.containers[1].image: Required value, spec.containers[1].name: Duplicate value: "c", spec.restartPolicy: Unsupported value: "Sometimes": supported values: "Always", "OnFailure", "Never"]
         Deployment.apps "web" is invalid: [spec.replicas: Invalid value: -1: must be greater than or equal to 0, spec.template.metadata.labels: Invalid value: {"app":"other"}: `selector` does not match template `labels`]
-        Service "1.a" is invalid: [metadata.name: Invalid value: "1.a": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?'), spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive, spec.ports[0].protocol: Unsupported value: "ICMP": supported values: "SCTP", "TCP", "UDP", spec.ports[0].targetPort: Invalid value: 0: must be between 1 and 65535, inclusive]
+        Service "1.a" is invalid: [metadata.name: Invalid value: "1.a": must not contain dots, spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive, spec.ports[0].protocol: Unsupported value: "ICMP": supported values: "SCTP", "TCP", "UDP", spec.ports[0].targetPort: Invalid value: 0: must be between 1 and 65535, inclusive]
         ConfigMap "a" is invalid: data[a/b]: Invalid value: "a/b": a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')
         Secret "a" is invalid: [data[tls.crt]: Required value, data[tls.key]: Required value]
-        ConfigMap "a" is invalid: [metadata.generateName: Invalid value: "A_b-": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*'), metadata.finalizers: Invalid value: ["mine","orphan","foregroundDeletion"]: finalizer orphan and foregroundDeletion cannot be both set, metadata.ownerReferences[1]: Invalid value: {"apiVersion":"v1","controller":true,"kind":"Event","name":"a","uid":"u"}: /v1, Kind=Event is disallowed from being an owner, metadata.ownerReferences: Invalid value: [{"apiVersion":"v1","controller":true,"kind":"Pod","name":"a","uid":"u"},{"apiVersion":"v1","controller":true,"kind":"Event","name":"a","uid":"u"}]: Only one reference can have Controller set to true. Found "true" in references for Pod/a and Event/a, metadata.finalizers[0]: Invalid value: "mine": name is neither a standard finalizer name nor is it fully qualified]"#]]
+        ConfigMap "a" is invalid: [metadata.generateName: Invalid value: "A_b-": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*'), metadata.finalizers: Invalid value: ["mine","orphan","foregroundDeletion"]: finalizer orphan and foregroundDeletion cannot be both set, metadata.ownerReferences: Invalid value: {"apiVersion":"v1","controller":true,"kind":"Event","name":"a","uid":"u"}: /v1, Kind=Event is disallowed from being an owner, metadata.ownerReferences: Invalid value: [{"apiVersion":"v1","controller":true,"kind":"Pod","name":"a","uid":"u"},{"apiVersion":"v1","controller":true,"kind":"Event","name":"a","uid":"u"}]: Only one reference can have Controller set to true. Found "true" in references for Pod/a and Event/a, metadata.finalizers[0]: Invalid value: "mine": name is neither a standard finalizer name nor is it fully qualified]"#]]
     .assert_eq(&lines.join("\n"));
 }
 
@@ -301,7 +304,7 @@ fn a_node_gains_only_a_pod_cidr_of_the_other_family() {
         let list = |text: &str| json!(text.split(' ').collect::<Vec<_>>());
         let old = create("Node", json!({"metadata": {"name": "n"}, "spec": {"podCIDRs": list(before)}}));
         let mut new = old.clone();
-        new["spec"]["podCIDRs"] = list(after);
+        new["spec"] = json!({"podCIDR": list(after)[0], "podCIDRs": list(after)});
         process("Node", new, Operation::Update { old: &old }).is_ok()
     };
     for (before, after, is_allowed) in [

@@ -120,13 +120,13 @@ const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alpha
 pub(crate) fn label_problems(name: &str) -> Vec<String> {
     let mut problems = too_long(name, 63);
     if !is_label(name) {
-        problems.push(LABEL.to_owned());
+        problems.push(if name.split('.').all(is_label) { "must not contain dots" } else { LABEL }.to_owned());
     }
     problems
 }
 
 pub(crate) fn too_long(name: &str, max: usize) -> Vec<String> {
-    if name.len() > max { vec![format!("must be no more than {max} bytes")] } else { Vec::new() }
+    if name.len() > max { vec![format!("must be no more than {max} characters")] } else { Vec::new() }
 }
 
 pub(crate) fn is_label(name: &str) -> bool {

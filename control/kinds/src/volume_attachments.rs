@@ -3,12 +3,13 @@
 use corten_api::api::storage::v1::VolumeAttachment;
 use corten_api::field::{FieldErrors, Problem};
 use corten_api::names::Names;
+use corten_api::status::Status;
 use corten_base::Timestamp;
 use serde_json::Value;
 
 use crate::kind::{Kind, names_of};
 use crate::table::{AGE, NAME, boolean, column};
-use crate::{ColumnHead, Subresource, text};
+use crate::{ColumnHead, Subresource, WriteContext, meta, text};
 
 /// Maximum length of an attach or detach error message, in bytes.
 const MAX_ERROR_MESSAGE_LENGTH: usize = 1024;
@@ -63,13 +64,22 @@ impl Kind for VolumeAttachments {
             }
             (None, Some(_)) => {}
             (Some(volume), None) => {
-                crate::persistent_volumes::validate_spec(volume, "spec.source.inlineVolumeSpec", errs);
+                crate::persistent_volumes::validate_inline_spec(volume, "spec.source.inlineVolumeSpec", errs);
             }
         }
         text::subdomain(&spec.node_name, "spec.nodeName", errs);
         if let Some(old) = old {
             text::unchanged(spec, &old.spec, "spec", errs);
         }
+    }
+
+    fn prepare_status(
+        new: &mut VolumeAttachment,
+        old: &VolumeAttachment,
+        _cx: &WriteContext<'_>,
+    ) -> Result<(), Status> {
+        meta::reset_for_status(&mut new.metadata, &old.metadata);
+        Ok(())
     }
 
     fn validate_status(attachment: &VolumeAttachment, _old: &VolumeAttachment, errs: &mut FieldErrors) {

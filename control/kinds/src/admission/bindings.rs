@@ -25,6 +25,7 @@ impl Kind for ValidatingBindings {
     const NAMES: Names<'static> =
         policies::names::<ValidatingAdmissionPolicyBinding>("validatingadmissionpolicybinding");
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const COLUMNS: &'static [ColumnHead<'static>] = COLUMNS;
     const GENERATION: bool = true;
 
@@ -59,6 +60,7 @@ impl Kind for MutatingBindings {
 
     const NAMES: Names<'static> = policies::names::<MutatingAdmissionPolicyBinding>("mutatingadmissionpolicybinding");
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const COLUMNS: &'static [ColumnHead<'static>] = COLUMNS;
     const GENERATION: bool = true;
 

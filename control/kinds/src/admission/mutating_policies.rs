@@ -20,6 +20,7 @@ impl Kind for MutatingPolicies {
 
     const NAMES: Names<'static> = policies::names::<MutatingAdmissionPolicy>("mutatingadmissionpolicy");
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Mutations"), column("ParamKind"), AGE];
     const GENERATION: bool = true;
 

@@ -136,8 +136,9 @@ fn validate_rule_resources(resources: &[String], path: &str, errs: &mut FieldErr
     if resources.len() > 1 && resources.iter().any(|text| text == "*/*") {
         text::invalid_value(&resources, "if '*/*' is present, must not specify other resources", path, errs);
     }
-    let subresources = resources.iter().any(|text| text.contains('/'));
-    if !subresources && resources.len() > 1 && resources.iter().any(|text| text == "*") {
+    // As upstream, this looks only at the last resource without a subresource.
+    let last = resources.iter().rfind(|text| !text.is_empty() && !text.contains('/'));
+    if last.is_some_and(|text| text != "*") && resources.iter().any(|text| text == "*") {
         let why = "if '*' is present, must not specify other resources without subresources";
         text::invalid_value(&resources, why, path, errs);
     }

@@ -26,6 +26,7 @@ impl Kind for ValidatingPolicies {
 
     const NAMES: Names<'static> = policies::names::<ValidatingAdmissionPolicy>("validatingadmissionpolicy");
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const SUBRESOURCES: &'static [Subresource] = &[Subresource::Status];
     const INITIAL_STATUS: InitialStatus = InitialStatus::Absent;
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Validations"), column("ParamKind"), AGE];

@@ -32,6 +32,7 @@ impl Kind for ValidatingWebhooks {
 
     const NAMES: Names<'static> = policies::names::<ValidatingWebhookConfiguration>("validatingwebhookconfiguration");
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Webhooks"), AGE];
     const GENERATION: bool = true;
 
@@ -68,6 +69,7 @@ impl Kind for MutatingWebhooks {
 
     const NAMES: Names<'static> = policies::names::<MutatingWebhookConfiguration>("mutatingwebhookconfiguration");
     const UNCONDITIONAL_UPDATE: bool = false;
+    const QUALIFIED_FINALIZERS: bool = false;
     const COLUMNS: &'static [ColumnHead<'static>] = &[NAME, number("Webhooks"), AGE];
     const GENERATION: bool = true;
 

@@ -88,6 +88,13 @@ impl Kind for SigningRequests {
         old: &CertificateSigningRequest,
         cx: &WriteContext<'_>,
     ) -> Result<(), Status> {
+        // Changes to an approval or denial are discarded: a signer may not preserve all of its fields.
+        for condition in new.status.iter_mut().flat_map(|status| status.conditions.iter_mut().flatten()) {
+            let before = conditions(old).iter().find(|before| before.type_ == condition.type_);
+            if let Some(before) = before.filter(|before| [APPROVED, DENIED].contains(&before.type_.as_str())) {
+                condition.clone_from(before);
+            }
+        }
         populate_condition_timestamps(new, old, cx.now);
         Ok(())
     }

@@ -142,7 +142,7 @@ pub(super) fn certificate(new: &CertificateSigningRequest, old: &CertificateSign
     }
 }
 
-/// Validates that a status update does not change the Approved or Denied condition, or remove the Failed condition.
+/// Validates that a status update does not add or remove the Approved or Denied condition, or remove the Failed condition.
 pub(super) fn decisions_unchanged(
     new: &CertificateSigningRequest,
     old: &CertificateSigningRequest,
@@ -155,7 +155,6 @@ pub(super) fn decisions_unchanged(
         let action = match (find(new, kind), find(old, kind)) {
             (Some(_), None) => "add",
             (None, Some(_)) => "remove",
-            (Some(new), Some(old)) if new != old => "modify",
             _ => continue,
         };
         errs.forbidden("status.conditions", format!("updates may not {action} a condition of type {kind:?}"));

@@ -213,7 +213,7 @@ fn validate_tolerations(tolerations: Option<&Vec<DeviceToleration>>, path: &str,
             other => errs.not_supported(format!("{path}.operator"), other, &["Equal", "Exists"]),
         }
         let effect = toleration.effect.as_deref().filter(|effect| !effect.is_empty());
-        text::one_of(effect, &EFFECTS[..2], &format!("{path}.effect"), errs);
+        text::one_of(effect, &EFFECTS, &format!("{path}.effect"), errs);
     }
     max_items(tolerations.len(), MAX_TOLERATIONS, &format!("{path}.tolerations"), errs);
 }

@@ -91,7 +91,11 @@ fn validate_node_selection(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
     }
     if let Some(selector) = &spec.node_selector {
         set.push("`nodeSelector`");
-        validate_single_term_selector(selector, "spec.nodeSelector", errs);
+        selectors::validate_node_selector(selector, "spec.nodeSelector", errs);
+        if selector.node_selector_terms.len() != 1 {
+            let why = "must have exactly one node selector term";
+            text::invalid_value(&selector.node_selector_terms, why, "spec.nodeSelector.nodeSelectorTerms", errs);
+        }
     }
     for (is, name, field) in [
         (spec.all_nodes, "`allNodes`", "allNodes"),
@@ -110,18 +114,6 @@ fn validate_node_selection(spec: &ResourceSliceSpec, errs: &mut FieldErrors) {
             let value = format!("{{{}}}", set.join(", "));
             errs.invalid("spec", value, format!("{ONE}, but multiple fields are set"));
         }
-    }
-}
-
-fn validate_single_term_selector(
-    selector: &corten_api::api::core::v1::NodeSelector,
-    path: &str,
-    errs: &mut FieldErrors,
-) {
-    selectors::validate_node_selector(selector, path, errs);
-    if selector.node_selector_terms.len() != 1 {
-        let path = format!("{path}.nodeSelectorTerms");
-        text::invalid_value(&selector.node_selector_terms, "must have exactly one node selector term", &path, errs);
     }
 }
 
@@ -204,7 +196,7 @@ fn validate_device_node_selection(device: &Device, per_device: bool, path: &str,
         text::required_subdomain(name, &format!("{path}.nodeName"), errs);
     }
     if let Some(selector) = &device.node_selector {
-        validate_single_term_selector(selector, &format!("{path}.nodeSelector"), errs);
+        selectors::validate_node_selector(selector, &format!("{path}.nodeSelector"), errs);
     }
 }
 

@@ -17,9 +17,8 @@ use crate::table::{AGE, NAME, column};
 use crate::{ColumnHead, Subresource, WriteContext, counts, text};
 
 const MAX_PRECEDENCE: i32 = 10_000;
-const VERBS: [&str; 11] =
-    ["*", "create", "delete", "deletecollection", "get", "list", "patch", "post", "proxy", "update", "watch"];
-const NON_RESOURCE_VERBS: [&str; 8] = ["*", "delete", "get", "head", "options", "patch", "post", "put"];
+/// The verbs of both resource and non-resource rules.
+const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
 pub(crate) struct FlowSchemas;
 
@@ -179,15 +178,15 @@ fn validate_wildcard_list(list: &[String], path: &str, (missing, others): (&str,
     }
 }
 
-fn validate_verbs(verbs: &[String], known: &[&str], path: &str, errs: &mut FieldErrors) {
+fn validate_verbs(verbs: &[String], path: &str, errs: &mut FieldErrors) {
     validate_wildcard_list(verbs, path, ("verbs must contain at least one value", "verbs"), errs);
-    if verbs.iter().any(|verb| !known.contains(&verb.as_str())) {
-        counts::not_supported(path, &verbs, known, errs);
+    if verbs.iter().any(|verb| verb != "*" && !VERBS.contains(&verb.as_str())) {
+        counts::not_supported(path, &verbs, &VERBS, errs);
     }
 }
 
 fn validate_resource_rule(rule: &ResourcePolicyRule, path: &str, errs: &mut FieldErrors) {
-    validate_verbs(&rule.verbs, &VERBS, &format!("{path}.verbs"), errs);
+    validate_verbs(&rule.verbs, &format!("{path}.verbs"), errs);
     let messages = ("resource rules must supply at least one api group", "api groups");
     validate_wildcard_list(&rule.api_groups, &format!("{path}.apiGroups"), messages, errs);
     let messages = ("resource rules must supply at least one resource", "resources");
@@ -205,7 +204,7 @@ fn validate_resource_rule(rule: &ResourcePolicyRule, path: &str, errs: &mut Fiel
 }
 
 fn validate_non_resource_rule(rule: &NonResourcePolicyRule, path: &str, errs: &mut FieldErrors) {
-    validate_verbs(&rule.verbs, &NON_RESOURCE_VERBS, &format!("{path}.verbs"), errs);
+    validate_verbs(&rule.verbs, &format!("{path}.verbs"), errs);
     let path = format!("{path}.nonResourceURLs");
     let messages = ("nonResourceURLs must contain at least one value", "non-resource URLs");
     validate_wildcard_list(&rule.non_resource_urls, &path, messages, errs);

@@ -86,7 +86,7 @@ impl Kind for PriorityLevels {
         let empty = PriorityLevelConfigurationSpec::default();
         let spec = level.spec.as_ref().unwrap_or(&empty);
         if (name == "exempt") != (spec.type_ == "Exempt") {
-            errs.invalid("spec.type", &spec.type_, "type must be 'Exempt' if and only if `name` is 'exempt'");
+            errs.invalid("spec.type", &spec.type_, "must be 'Exempt' if and only if `name` is 'exempt'");
         }
         match spec.type_.as_str() {
             "Exempt" => {

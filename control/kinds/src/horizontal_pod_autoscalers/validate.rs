@@ -22,13 +22,21 @@ pub(super) fn autoscaler(new: &HorizontalPodAutoscaler, old: Option<&HorizontalP
     if let Some(min) = min.filter(|min| *min < lower_bound) {
         errs.invalid("spec.minReplicas", min, format!("must be greater than or equal to {lower_bound}"));
     }
-    if max < 1 {
-        errs.invalid("spec.maxReplicas", max, "must be greater than 0");
+    if max == 0 {
+        errs.required("spec.maxReplicas", "must be set and greater than 0");
+    } else if max < 0 {
+        errs.invalid("spec.maxReplicas", max, "must be greater than or equal to 1");
     }
     if min.is_some_and(|min| max < min) {
         errs.invalid("spec.maxReplicas", max, "must be greater than or equal to `minReplicas`");
     }
     validate_reference(&spec.scale_target_ref, "spec.scaleTargetRef", errs);
+    // The core group has no other kind that can be scaled.
+    let version = spec.scale_target_ref.api_version.as_deref().unwrap_or_default();
+    let has_group = version.split_once('/').is_some_and(|(group, _)| !group.is_empty());
+    if !has_group && spec.scale_target_ref.kind != "ReplicationController" {
+        errs.invalid("spec.scaleTargetRef.apiVersion", version, "apiVersion must specify API group");
+    }
     let all = spec.metrics.as_deref().unwrap_or_default();
     for (index, metric) in all.iter().enumerate() {
         metrics::validate(metric, &format!("spec.metrics[{index}]"), errs);

@@ -4,6 +4,7 @@
 
 use corten_api::api::batch::v1::{Job, JobSpec};
 use corten_api::field::{FieldErrors, Problem};
+use corten_api::meta::ObjectMeta;
 use corten_api::selector::Labels;
 
 use super::{CONTROLLER_UID, INDEXED, JOB_NAME, LEGACY_CONTROLLER_UID, LEGACY_JOB_NAME, is_indexed, policies};
@@ -36,7 +37,7 @@ pub(super) fn warning(spec: &JobSpec) -> Option<String> {
 pub(super) fn validate(job: &Job, old: Option<&Job>, errs: &mut FieldErrors) {
     let Some(spec) = &job.spec else { return };
     validate_generated(job, spec, old, errs);
-    validate_common(spec, "spec", errs);
+    validate_common(spec, &job.metadata, "spec", errs);
     match &spec.selector {
         None => errs.required("spec.selector", ""),
         Some(selector) => selectors::validate_label_selector(selector, "spec.selector", errs),
@@ -89,7 +90,7 @@ fn validate_generated(job: &Job, spec: &JobSpec, old: Option<&Job>, errs: &mut F
 }
 
 /// Validates the parts of a Job spec that also apply to a CronJob's template.
-pub(crate) fn validate_common(spec: &JobSpec, path: &str, errs: &mut FieldErrors) {
+pub(crate) fn validate_common(spec: &JobSpec, owner: &ObjectMeta, path: &str, errs: &mut FieldErrors) {
     let widen = |count: Option<i32>| count.map(i64::from);
     let numbers = [
         ("parallelism", widen(spec.parallelism)),
@@ -127,7 +128,7 @@ pub(crate) fn validate_common(spec: &JobSpec, path: &str, errs: &mut FieldErrors
         }
     }
     policies::validate(spec, path, errs);
-    template::validate(&spec.template, &format!("{path}.template"), errs);
+    template::validate(&spec.template, owner, &format!("{path}.template"), errs);
     validate_restart_policy(spec, &format!("{path}.template.spec.restartPolicy"), errs);
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use corten_api::api::batch::v1::{Job, JobStatus};
+use corten_api::api::batch::v1::{Job, JobCondition, JobStatus};
 use corten_api::field::FieldErrors;
 
 use super::{indexes, is_condition_true, is_indexed};
@@ -83,7 +83,7 @@ fn validate_finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &m
         && let (Some(start), Some(end)) = (&status.start_time, &status.completion_time)
         && end < start
     {
-        text::invalid_value(end, "completionTime cannot be set before startTime", path, errs);
+        text::invalid_value(end, "must be equal to or after `startTime`", path, errs);
     }
     if failed && !has_condition(status, "FailureTarget") && (changed("Failed") || changed("FailureTarget")) {
         let why = "cannot set Failed=True condition without the FailureTarget=true condition";
@@ -100,14 +100,17 @@ fn validate_finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &m
     if done && active > 0 && (finished_changed || status.active != before.active) {
         errs.invalid("status.active", active, "active>0 is invalid for finished job");
     }
-    if done && status.start_time.is_none() && (finished_changed || start_changed) {
+    let suspended = job.spec.as_ref().is_some_and(|spec| spec.suspend == Some(true));
+    // A suspended Job without completions finishes without having started.
+    let never_starts = suspended && job.spec.as_ref().is_some_and(|spec| spec.completions == Some(0));
+    if done && status.start_time.is_none() && !never_starts && (finished_changed || start_changed) {
         errs.required("status.startTime", "startTime is required for finished job");
     }
     let pods = &status.uncounted_terminated_pods;
     let has_uncounted =
         pods.as_ref().is_some_and(|pods| pods.failed.iter().chain(&pods.succeeded).any(|uids| !uids.is_empty()));
     if done && has_uncounted && (finished_changed || *pods != before.uncounted_terminated_pods) {
-        let why = "uncountedTerminatedPods needs to be empty for finished job";
+        let why = "must be empty for finished job";
         text::invalid_value(pods, why, "status.uncountedTerminatedPods", errs);
     }
     if let Some(count) = status.terminating.filter(|count| done && *count > 0)
@@ -120,9 +123,11 @@ fn validate_finished(job: &Job, status: &JobStatus, before: &JobStatus, errs: &m
     {
         errs.invalid("status.ready", ready, "cannot set more ready pods than active");
     }
-    let suspended = job.spec.as_ref().is_some_and(|spec| spec.suspend == Some(true));
-    if before.start_time.is_some() && start_changed && !suspended {
-        errs.required("status.startTime", "startTime cannot be removed for unsuspended job");
+    let is_resumed = |condition: &JobCondition| condition.type_ == "Suspended" && condition.status == "False";
+    let resumes = has_condition(before, "Suspended") && status.conditions.iter().flatten().any(is_resumed);
+    if before.start_time.is_some() && start_changed && !suspended && !resumes {
+        let why = "field is immutable for unsuspended job once set";
+        text::invalid_value(&status.start_time, why, "status.startTime", errs);
     }
 }
 
@@ -200,7 +205,7 @@ fn validate_transitions(job: &Job, status: &JobStatus, before: &JobStatus, errs:
     }
     let (new, old) = (&status.completion_time, &before.completion_time);
     if new.is_some() && old.is_some() && new != old {
-        text::invalid_value(new, "completionTime cannot be mutated", "status.completionTime", errs);
+        text::invalid_value(new, text::IMMUTABLE, "status.completionTime", errs);
     }
     if has_condition(before, "SuccessCriteriaMet") && !has_condition(status, "SuccessCriteriaMet") {
         errs.invalid_omit_value(path, "cannot disable the SuccessCriteriaMet=True condition");

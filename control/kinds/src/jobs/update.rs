@@ -11,11 +11,13 @@ pub(super) fn validate(job: &Job, old: &Job, errs: &mut FieldErrors) {
     let (Some(new), Some(before)) = (&job.spec, &old.spec) else { return };
     validate_completions(new, before, errs);
     text::unchanged(&new.selector, &before.selector, "spec.selector", errs);
-    let mut allowed = before.template.clone();
     if has_mutable_template(old, before) {
+        let mut allowed = before.template.clone();
         copy_mutable_fields(&mut allowed, &new.template);
+        text::unchanged(&new.template.spec, &allowed.spec, "spec.template.spec", errs);
+    } else {
+        text::unchanged(&new.template, &before.template, "spec.template", errs);
     }
-    text::unchanged(&new.template, &allowed, "spec.template", errs);
     text::unchanged(&new.completion_mode, &before.completion_mode, "spec.completionMode", errs);
     text::unchanged(&new.pod_failure_policy, &before.pod_failure_policy, "spec.podFailurePolicy", errs);
     let path = "spec.backoffLimitPerIndex";
@@ -38,23 +40,16 @@ fn validate_completions(new: &JobSpec, old: &JobSpec, errs: &mut FieldErrors) {
     }
 }
 
-/// Whether the Job is suspended and either never started or has no active pods. Its scheduling directives are then
-/// mutable.
+/// Whether the Job is suspended and has no active pods. Its template's metadata, scheduling directives and resources
+/// are then mutable.
 fn has_mutable_template(job: &Job, spec: &JobSpec) -> bool {
     let status = job.status.clone().unwrap_or_default();
-    let suspended = is_condition_true(status.conditions.as_deref(), "Suspended") && status.active.unwrap_or(0) == 0;
-    spec.suspend == Some(true) && (status.start_time.is_none() || suspended)
+    let suspended = is_condition_true(status.conditions.as_deref(), "Suspended");
+    spec.suspend == Some(true) && (status.start_time.is_none() || suspended) && status.active.unwrap_or(0) == 0
 }
 
-/// Copies the mutable fields from the new template: metadata, scheduling directives and container resources.
+/// Copies the mutable fields from the spec of the new template: scheduling directives and container resources.
 fn copy_mutable_fields(allowed: &mut PodTemplateSpec, new: &PodTemplateSpec) {
-    let metadata = new.metadata.clone().unwrap_or_default();
-    if let Some(allowed_metadata) = &mut allowed.metadata {
-        allowed_metadata.labels = metadata.labels;
-        allowed_metadata.annotations = metadata.annotations;
-    } else {
-        allowed.metadata = new.metadata.clone();
-    }
     let (Some(spec), Some(new)) = (&mut allowed.spec, &new.spec) else { return };
     spec.node_selector = new.node_selector.clone();
     spec.tolerations = new.tolerations.clone();

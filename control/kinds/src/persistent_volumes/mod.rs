@@ -2,7 +2,7 @@
 
 mod sources;
 
-use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeSpec, PersistentVolumeStatus};
+use corten_api::api::core::v1::{PersistentVolume, PersistentVolumeSpec, PersistentVolumeStatus, VolumeNodeAffinity};
 use corten_api::field::FieldErrors;
 use corten_api::local_volume::CONVERTED_ANNOTATION;
 use corten_api::meta::Time;
@@ -94,9 +94,11 @@ impl Kind for PersistentVolumes {
     fn prepare_status(new: &mut PersistentVolume, old: &PersistentVolume, cx: &WriteContext<'_>) -> Result<(), Status> {
         let before = old.status.clone().unwrap_or_default();
         let status = new.status.get_or_insert_default();
+        status.phase.get_or_insert_with(|| "Pending".to_owned());
         // Keep a transition time that the client set.
-        if status.last_phase_transition_time == before.last_phase_transition_time && status.phase != before.phase {
-            status.last_phase_transition_time = Some(Time(cx.now));
+        let time = &mut status.last_phase_transition_time;
+        if time.is_none() || *time == before.last_phase_transition_time {
+            *time = if status.phase == before.phase { before.last_phase_transition_time } else { Some(Time(cx.now)) };
         }
         Ok(())
     }
@@ -157,14 +159,37 @@ fn deprecation_warnings(spec: &PersistentVolumeSpec) -> Vec<String> {
     warnings
 }
 
-/// Validates a volume spec, including the inline spec of a VolumeAttachment.
-pub(crate) fn validate_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut FieldErrors) {
-    let at = |field: &str| format!("{path}.{field}");
-    let modes = spec.access_modes.as_deref().unwrap_or_default();
-    if modes.is_empty() {
-        errs.required(at("accessModes"), "");
+/// Validates the inline spec of a VolumeAttachment, which describes a CSI volume that has no PersistentVolume.
+pub(crate) fn validate_inline_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut FieldErrors) {
+    const CONTEXT: &str = "in the context of inline volumes";
+    for (field, is_set) in [
+        ("claimRef", spec.claim_ref.is_some()),
+        ("capacity", spec.capacity.is_some()),
+        ("nodeAffinity", spec.node_affinity.is_some()),
+        ("storageClassName", spec.storage_class_name.is_some()),
+    ] {
+        if is_set {
+            errs.forbidden(format!("{path}.{field}"), format!("may not be specified {CONTEXT}"));
+        }
     }
-    access_modes::validate(modes, &at("accessModes"), errs);
+    if spec.csi.is_none() {
+        errs.required(format!("{path}.csi"), format!("has to be specified {CONTEXT}"));
+    }
+    validate_access_modes(spec, path, errs);
+    sources::validate(spec, path, errs);
+}
+
+fn validate_access_modes(spec: &PersistentVolumeSpec, path: &str, errs: &mut FieldErrors) {
+    let (modes, path) = (spec.access_modes.as_deref().unwrap_or_default(), format!("{path}.accessModes"));
+    if modes.is_empty() {
+        errs.required(&path, "");
+    }
+    access_modes::validate(modes, &path, errs);
+}
+
+fn validate_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut FieldErrors) {
+    let at = |field: &str| format!("{path}.{field}");
+    validate_access_modes(spec, path, errs);
     let capacity = spec.capacity.clone().unwrap_or_default();
     if capacity.is_empty() {
         errs.required(at("capacity"), "");
@@ -187,7 +212,7 @@ pub(crate) fn validate_spec(spec: &PersistentVolumeSpec, path: &str, errs: &mut 
     sources::validate(spec, path, errs);
     let root = spec.host_path.as_ref().is_some_and(|source| clean_path(&source.path) == "/");
     if root && policy == Some("Recycle") {
-        errs.forbidden(at("persistentVolumeReclaimPolicy"), "may not be 'recycle' for a hostPath of '/'");
+        errs.forbidden(at("persistentVolumeReclaimPolicy"), "may not be 'recycle' for a hostPath mount of '/'");
     }
     if let Some(class) = spec.storage_class_name.as_deref().filter(|class| !class.is_empty()) {
         text::subdomain(class, &at("storageClassName"), errs);
@@ -240,21 +265,29 @@ fn validate_source_update(spec: &PersistentVolumeSpec, before: &PersistentVolume
 
 fn validate_update(spec: &PersistentVolumeSpec, before: &PersistentVolumeSpec, is_moved: bool, errs: &mut FieldErrors) {
     text::unchanged(&spec.volume_mode, &before.volume_mode, "volumeMode", errs);
-    if before.node_affinity.is_some() && !is_moved {
-        text::unchanged(&spec.node_affinity, &before.node_affinity, "nodeAffinity", errs);
+    if before.node_affinity.is_some() && !is_moved && with_ga_labels(spec) != with_ga_labels(before) {
+        let why = "field is immutable, except for updating from beta label to GA";
+        text::invalid_value(&spec.node_affinity, why, "nodeAffinity", errs);
     }
-    let (class, old_class) = (&spec.volume_attributes_class_name, &before.volume_attributes_class_name);
-    validate_attributes_class_update(class.as_deref(), old_class.as_deref(), errs);
+    if before.volume_attributes_class_name.is_some() && spec.volume_attributes_class_name.is_none() {
+        errs.forbidden("spec.volumeAttributesClassName", "update from non-nil value to nil is forbidden");
+    }
 }
 
-/// Validates that a volume or a claim keeps a VolumeAttributesClass once it has one.
-pub(crate) fn validate_attributes_class_update(new: Option<&str>, old: Option<&str>, errs: &mut FieldErrors) {
-    let path = "spec.volumeAttributesClassName";
-    match (new, old) {
-        (None, Some(_)) => errs.forbidden(path, "update from non-nil value to nil is forbidden"),
-        (Some(""), Some(old)) if !old.is_empty() => {
-            errs.forbidden(path, "update from non-nil value to an empty string is forbidden");
-        }
-        _ => {}
+/// Returns the node affinity with each beta node label replaced by its successor.
+fn with_ga_labels(spec: &PersistentVolumeSpec) -> Option<VolumeNodeAffinity> {
+    let mut affinity = spec.node_affinity.clone()?;
+    let terms = affinity.required.iter_mut().flat_map(|selector| &mut selector.node_selector_terms);
+    for requirement in terms.flat_map(|term| term.match_expressions.iter_mut().flatten()) {
+        let successor = match requirement.key.as_str() {
+            "beta.kubernetes.io/arch" => "kubernetes.io/arch",
+            "beta.kubernetes.io/instance-type" => "node.kubernetes.io/instance-type",
+            "beta.kubernetes.io/os" => "kubernetes.io/os",
+            "failure-domain.beta.kubernetes.io/region" => "topology.kubernetes.io/region",
+            "failure-domain.beta.kubernetes.io/zone" => "topology.kubernetes.io/zone",
+            _ => continue,
+        };
+        requirement.key = successor.to_owned();
     }
+    Some(affinity)
 }

@@ -25,6 +25,19 @@ pub(super) fn apply_annotations(pod: &mut Pod) -> Vec<String> {
     warnings
 }
 
+/// Validates an annotation if it is one of AppArmor. `path` is that of the annotations.
+pub(super) fn validate_annotation(key: &str, value: &str, spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
+    let Some(name) = key.strip_prefix(PREFIX) else { return };
+    let path = format!("{path}[{key}]");
+    let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    if !containers.any(|container| container.name == name) {
+        errs.invalid(&path, name, "container not found");
+    }
+    if !["", "localhost/"].contains(&value) && parse_profile(value).is_none() {
+        errs.invalid(path, value, format!("invalid AppArmor profile name: {value:?}"));
+    }
+}
+
 /// The annotations are immutable, because a node reads them whenever it starts a container.
 pub(super) fn validate_update(new: &Pod, old: &Pod, errs: &mut FieldErrors) {
     let [new, old] = [new, old].map(|pod| {

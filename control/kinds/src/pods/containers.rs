@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use corten_api::api::core::v1::{Container, ContainerPort, PodSpec, Volume, VolumeDevice, VolumeMount};
-use corten_api::field::{FieldErrors, Problem};
+use corten_api::field::FieldErrors;
 
 use super::{defaults, env, paths, probes, resources, security};
 use crate::counts::max_items;
@@ -38,18 +38,17 @@ pub(super) fn validate(pod: &PodContext<'_>, path: &str, errs: &mut FieldErrors)
         probes::validate_probes(container, &path, errs);
         validate_unique_host_ports(container, &mut host_ports, &path, errs);
     }
-    let mut init_ports = host_ports.clone();
     for (index, container) in pod.spec.init_containers.iter().flatten().enumerate() {
         let path = format!("{path}.initContainers[{index}]");
         validate_common(container, pod, &path, errs);
         validate_unique_name(&container.name, &mut names, &path, errs);
         validate_restart_policy(container, &["Always", "Never", "OnFailure"], &path, errs);
-        if container.restart_policy.as_deref() == Some("Always") {
+        if is_sidecar(container) {
             if let Some(lifecycle) = &container.lifecycle {
                 validate_hooks(lifecycle, pod, &path, errs);
             }
             probes::validate_probes(container, &path, errs);
-            validate_unique_host_ports(container, &mut init_ports, &path, errs);
+            validate_unique_host_ports(container, &mut HashSet::new(), &path, errs);
             continue;
         }
         for (field, present) in [
@@ -136,7 +135,7 @@ fn validate_ephemeral_containers<'a>(
 fn validate_common(container: &Container, pod: &PodContext<'_>, path: &str, errs: &mut FieldErrors) {
     let at = |field: &str| format!("{path}.{field}");
     text::required_dns_label(&container.name, &at("name"), errs);
-    validate_image(container, format_args!("{path}.image"), errs);
+    text::required(container.image.as_deref().unwrap_or_default(), format_args!("{path}.image"), errs);
     text::required_one_of(
         container.termination_message_policy.as_deref(),
         &["File", "FallbackToLogsOnError"],
@@ -189,11 +188,7 @@ fn validate_restart_policy(container: &Container, supported: &[&str], path: &str
             continue;
         };
         text::required_one_of(Some(&codes.operator), &["In", "NotIn"], &format!("{path}.exitCodes.operator"), errs);
-        match codes.values.as_ref().map_or(0, Vec::len) {
-            0 => errs.required(format!("{path}.exitCodes.values"), "must specify at least one value"),
-            count if count > 255 => errs.push(format!("{path}.exitCodes.values"), Problem::TooMany(count, 255)),
-            _ => {}
-        }
+        max_items(codes.values.as_ref().map_or(0, Vec::len), 255, format_args!("{path}.exitCodes.values"), errs);
     }
 }
 
@@ -327,10 +322,7 @@ fn validate_devices(
     }
 }
 
-pub(super) fn validate_image(container: &Container, path: impl text::FieldPath, errs: &mut FieldErrors) {
-    let image = container.image.as_deref().unwrap_or_default();
-    text::required(image, path, errs);
-    if image != image.trim() {
-        errs.invalid(path.to_string(), image, "must not have leading or trailing whitespace");
-    }
+/// Whether an init container runs beside the regular containers.
+pub(super) fn is_sidecar(container: &Container) -> bool {
+    container.restart_policy.as_deref() == Some("Always")
 }

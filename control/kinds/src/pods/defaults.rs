@@ -8,6 +8,7 @@ use corten_api::api::core::v1::{
     ResourceRequirements, Volume,
 };
 
+use super::resources::{HUGE_PAGES_PREFIX, aggregate, is_pod_level};
 use crate::text::default_if_empty;
 
 /// Applies the defaults common to pods and pod templates.
@@ -34,6 +35,8 @@ pub(super) fn pod_spec(spec: &mut PodSpec) {
 /// Applies all pod defaults, including those that templates do not get.
 pub(super) fn pod(spec: &mut PodSpec) {
     pod_spec(spec);
+    // The deprecated alias loses if both are set.
+    spec.service_account.clone_from(&spec.service_account_name);
     spec.termination_grace_period_seconds =
         spec.termination_grace_period_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds });
     spec.enable_service_links.get_or_insert(true);
@@ -120,19 +123,24 @@ fn resources(resources: &mut ResourceRequirements) {
     }
 }
 
-/// Defaults pod-level requests to the containers' aggregate requests, or else to the pod-level limits.
+/// Defaults pod-level huge page limits to those of the containers. If the pod has limits, defaults its requests to those
+/// of the containers, or else to the limits.
 fn pod_resources(spec: &mut PodSpec) {
-    let Some(mut pod_level) = spec.resources.take() else { return };
-    let is_set = pod_level.requests.iter().chain(&pod_level.limits).any(|map| !map.is_empty());
-    if is_set {
-        let requests = pod_level.requests.get_or_insert_default();
-        for (name, amount) in super::resources::aggregate(spec, |resources| resources.requests.as_ref()) {
-            if super::resources::is_pod_level(&name) {
-                requests.entry(name).or_insert_with(|| amount.into());
-            }
+    let Some(mut pod_level) = spec.resources.take_if(|resources| *resources != ResourceRequirements::default()) else {
+        return;
+    };
+    for (name, amount) in aggregate(spec, |resources| resources.limits.as_ref()) {
+        let is_requested = pod_level.requests.as_ref().is_some_and(|requests| requests.contains_key(&name));
+        if name.starts_with(HUGE_PAGES_PREFIX) && !is_requested {
+            pod_level.limits.get_or_insert_default().entry(name).or_insert_with(|| amount.into());
         }
-        for (name, amount) in pod_level.limits.iter().flatten() {
-            requests.entry(name.clone()).or_insert_with(|| amount.clone());
+    }
+    if let Some(limits) = pod_level.limits.as_ref().filter(|limits| !limits.is_empty()) {
+        let aggregated = aggregate(spec, |resources| resources.requests.as_ref()).into_iter();
+        let aggregated = aggregated.filter(|(name, _)| !name.starts_with(HUGE_PAGES_PREFIX));
+        let defaults = aggregated.map(|(name, amount)| (name, amount.into())).chain(limits.clone());
+        for (name, amount) in defaults.filter(|(name, _)| is_pod_level(name)) {
+            pod_level.requests.get_or_insert_default().entry(name).or_insert(amount);
         }
     }
     spec.resources = Some(pod_level);
@@ -225,10 +233,8 @@ fn volume(volume: &mut Volume) {
     if let Some(template) = volume.ephemeral.as_mut().and_then(|source| source.volume_claim_template.as_mut()) {
         template.spec.volume_mode.get_or_insert_with(|| "Filesystem".to_owned());
     }
-    if let Some(source) = &mut volume.image
-        && let Some(reference) = &source.reference
-    {
-        let policy = image_pull_policy(reference);
+    if let Some(source) = &mut volume.image {
+        let policy = source.reference.as_deref().map_or("IfNotPresent", image_pull_policy);
         default_if_empty(&mut source.pull_policy, policy);
     }
     let has_source = volume.to_value().is_ok_and(|value| value.as_object().is_some_and(|map| map.len() > 1));

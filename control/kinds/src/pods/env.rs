@@ -26,6 +26,8 @@ const VARIABLE_FIELDS: [&str; 9] = [
 /// Pod fields that the downward API exposes as files.
 const FILE_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
+/// Pod fields that the downward API knows, but does not expose.
+const UNEXPOSED_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 const RESOURCES: [&str; 6] = [
     "limits.cpu",
     "limits.ephemeral-storage",
@@ -116,7 +118,7 @@ pub(super) fn validate_field_ref(field: &ObjectFieldSelector, supported: &[&str]
         };
         return problems.into_iter().for_each(|why| errs.invalid(path("fieldPath"), key, why));
     }
-    let known = VARIABLE_FIELDS.contains(&text) || FILE_FIELDS.contains(&text);
+    let known = [&VARIABLE_FIELDS[..], &FILE_FIELDS, &UNEXPOSED_FIELDS].iter().any(|fields| fields.contains(&text));
     if !known {
         let why = format!("error converting fieldPath: field label not supported: {text}");
         errs.invalid(path("fieldPath"), text, why);
@@ -220,7 +222,11 @@ pub(super) fn validate_env_from(sources: &[EnvFromSource], path: &str, errs: &mu
         for (field, name) in names {
             let Some(name) = name else { continue };
             let path = format!("{path}.{field}.name");
-            text::required_subdomain(name, &path, errs);
+            // Upstream validates this name as a prefix, which may end with a dash.
+            match name.strip_suffix('-') {
+                Some(stem) => text::report(label::subdomain_problems(&format!("{stem}a")), name, &path, errs),
+                None => text::required_subdomain(name, &path, errs),
+            }
         }
         match names.iter().filter(|(_, name)| name.is_some()).count() {
             0 => errs.invalid(path, "", "must specify one of: `configMapRef` or `secretRef`"),

@@ -5,14 +5,17 @@ mod columns;
 mod containers;
 mod defaults;
 mod env;
+mod label_keys;
 mod options;
 mod overlaps;
 mod paths;
 mod probes;
+mod resize;
 mod resources;
 mod scheduling;
 mod security;
 mod status;
+mod strict;
 pub(crate) mod template;
 mod update;
 mod validate;
@@ -21,6 +24,7 @@ mod warnings;
 
 use corten_api::api::core::v1::{Pod, PodCondition, PodSpec, PodStatus};
 use corten_api::field::FieldErrors;
+use corten_api::meta::Time;
 use corten_api::names::Names;
 use corten_api::quantity::Quantity;
 use corten_api::status::Status;
@@ -86,9 +90,10 @@ impl Kind for Pods {
     fn prepare(new: &mut Pod, old: Option<&Pod>, cx: &WriteContext<'_>) -> Result<(), Status> {
         if old.is_none() {
             cx.warnings.extend(app_armor::apply_annotations(new));
+            label_keys::merge_into_selectors(new);
             let spec = new.spec.get_or_insert_default();
             let qos = qos_class(spec).to_owned();
-            let conditions = scheduling_gated_condition(spec).map(|condition| vec![condition]);
+            let conditions = scheduling_gated_condition(spec, cx.now).map(|condition| vec![condition]);
             new.status = Some(PodStatus {
                 phase: Some("Pending".to_owned()),
                 qos_class: Some(qos),
@@ -108,9 +113,13 @@ impl Kind for Pods {
 
     fn validate(pod: &Pod, old: Option<&Pod>, errs: &mut FieldErrors) {
         let Some(spec) = &pod.spec else { return errs.required("spec", "") };
+        validate::pod(spec, errs);
+        if old.is_some() || !strict::is_from_template(&pod.metadata) {
+            strict::validate_annotations(&pod.metadata, spec, "metadata.annotations", errs);
+            strict::validate_spec(spec, "spec", errs);
+        }
         match old.and_then(|old| old.spec.as_ref()) {
             None => {
-                validate::pod_spec(spec, "spec", errs);
                 validate::new_pod(spec, errs);
                 options::validate(&pod.metadata, spec, "metadata", errs);
             }
@@ -141,7 +150,9 @@ impl Kind for Pods {
                 let spec = pod.spec.get_or_insert_default();
                 spec.ephemeral_containers = new.spec.as_ref().and_then(|spec| spec.ephemeral_containers.clone());
             }
-            Subresource::Resize => pod.spec = new.spec.clone(),
+            Subresource::Resize => {
+                resize::prepare(pod.spec.get_or_insert_default(), &new.spec.clone().unwrap_or_default());
+            }
             _ => return Ok(None),
         }
         defaults::pod(pod.spec.get_or_insert_default());
@@ -157,13 +168,14 @@ impl Kind for Pods {
                 errs.forbidden("", "static pods do not support ephemeral containers");
             }
             Subresource::EphemeralContainers => {
-                validate::pod_spec(spec, "spec", errs);
+                validate::pod(spec, errs);
                 update::validate_ephemeral(spec, before, errs);
             }
-            Subresource::Resize if is_static(old) => errs.forbidden("metadata", "static pods cannot be resized"),
+            Subresource::Resize if is_static(old) => errs.forbidden("", "static pods cannot be resized"),
             Subresource::Resize => {
-                validate::pod_spec(spec, "spec", errs);
-                update::validate_resize(spec, before, (qos_class(spec), qos_class(before)), errs);
+                validate::pod(spec, errs);
+                strict::validate_spec(spec, "spec", errs);
+                resize::validate(spec, before, errs);
             }
             _ => {}
         }
@@ -205,13 +217,14 @@ impl Kind for Pods {
 }
 
 /// Returns the initial `PodScheduled` condition of a pod with scheduling gates.
-fn scheduling_gated_condition(spec: &PodSpec) -> Option<PodCondition> {
+fn scheduling_gated_condition(spec: &PodSpec, now: Timestamp) -> Option<PodCondition> {
     spec.scheduling_gates.as_ref().filter(|gates| !gates.is_empty())?;
     Some(PodCondition {
         type_: "PodScheduled".to_owned(),
         status: "False".to_owned(),
         reason: Some("SchedulingGated".to_owned()),
         message: Some("Scheduling is blocked due to non-empty scheduling gates".to_owned()),
+        last_transition_time: Some(Time(now)),
         ..PodCondition::default()
     })
 }
@@ -258,7 +271,7 @@ fn qos_class(spec: &PodSpec) -> &'static str {
                 |text: Option<&_>| text.and_then(|text| Quantity::from_api(text).ok()).filter(|q| !q.is_zero());
             let (request, limit) = (amount(requests.get(name)), amount(limits.get(name)));
             has_resources |= request.is_some() || limit.is_some();
-            guaranteed &= limit.is_some() && (request.is_none() || request == limit);
+            guaranteed &= limit.is_some() && request == limit;
         }
     }
     match (has_resources, guaranteed) {

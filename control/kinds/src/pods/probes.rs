@@ -78,14 +78,14 @@ pub(super) fn validate_lifecycle(
     let Some(signal) = lifecycle.stop_signal.as_deref() else { return };
     let path = format!("{path}.stopSignal");
     match os {
-        None | Some("") => errs.forbidden(path, "may not be set for containers with empty `spec.os.name`"),
         Some("windows") if !["SIGKILL", "SIGTERM"].contains(&signal) => {
             errs.not_supported(path, signal, &["SIGKILL", "SIGTERM"]);
         }
-        Some("linux") if !is_signal(signal) => {
+        // Upstream drops the field by default, so a pod that does not name its OS is valid.
+        None | Some("linux") if !is_signal(signal) => {
             errs.invalid(path, signal, "must be a Linux signal name, such as SIGTERM");
         }
-        Some(_) => {}
+        _ => {}
     }
 }
 

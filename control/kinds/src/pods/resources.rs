@@ -12,7 +12,7 @@ use corten_api::quantity::Quantity;
 
 use crate::text;
 
-const HUGE_PAGES_PREFIX: &str = "hugepages-";
+pub(super) const HUGE_PAGES_PREFIX: &str = "hugepages-";
 const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
 type ResourceList = BTreeMap<String, ApiQuantity>;
@@ -228,7 +228,7 @@ pub(super) fn validate_resize_policies(
         match policy.restart_policy.as_str() {
             "" => errs.required(path, ""),
             "RestartContainer" if restart_policy == Some("Never") => {
-                let why = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+                let why = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
                 errs.invalid(path, &policy.restart_policy, why);
             }
             "NotRequired" | "RestartContainer" => {}

@@ -110,14 +110,16 @@ fn validate_topology_spread(constraints: &[TopologySpreadConstraint], path: &str
         if constraint.max_skew <= 0 {
             errs.invalid(format!("{path}.maxSkew"), constraint.max_skew, POSITIVE);
         }
-        validate_topology_key(&constraint.topology_key, &path, errs);
+        if constraint.topology_key.is_empty() {
+            errs.required(format!("{path}.topologyKey"), "can not be empty");
+        }
         let unsatisfiable = constraint.when_unsatisfiable.as_str();
         let known = ["DoNotSchedule", "ScheduleAnyway"];
         text::one_of(Some(unsatisfiable), &known, format_args!("{path}.whenUnsatisfiable"), errs);
         let same = |other: &TopologySpreadConstraint| {
             other.topology_key == constraint.topology_key && other.when_unsatisfiable == unsatisfiable
         };
-        if constraints[..index].iter().any(same) {
+        if constraints[index + 1..].iter().any(same) {
             let value = format!("{{{}, {unsatisfiable}}}", constraint.topology_key);
             errs.duplicate(format!("{path}.{{topologyKey, whenUnsatisfiable}}"), value);
         }
@@ -139,19 +141,11 @@ fn validate_topology_spread(constraints: &[TopologySpreadConstraint], path: &str
         selectors::validate_optional(constraint.label_selector.as_ref(), &format!("{path}.labelSelector"), errs);
         let keys = constraint.match_label_keys.as_deref().unwrap_or_default();
         let path = format!("{path}.matchLabelKeys");
-        let Some(selector) = &constraint.label_selector else {
-            if !keys.is_empty() {
-                errs.forbidden(path, NO_SELECTOR);
-            }
-            continue;
-        };
+        if !keys.is_empty() && constraint.label_selector.is_none() {
+            errs.forbidden(&path, NO_SELECTOR);
+        }
         for (index, key) in keys.iter().enumerate() {
-            let path = format!("{path}[{index}]");
-            text::qualified_name(key, &path, errs);
-            let labelled = selector.match_labels.iter().flatten().any(|(label, _)| label == key);
-            if labelled || selector.match_expressions.iter().flatten().any(|expression| expression.key == *key) {
-                errs.invalid(path, key, "exists in both matchLabelKeys and labelSelector");
-            }
+            text::qualified_name(key, format_args!("{path}[{index}]"), errs);
         }
     }
 }

@@ -152,14 +152,15 @@ fn validate_windows_options(options: &WindowsSecurityContextOptions, path: &str,
 pub(super) fn validate_pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     if spec.share_process_namespace == Some(true) && spec.host_pid == Some(true) {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errs.invalid(format!("{path}.shareProcessNamespace"), true, why);
+        errs.invalid(format!("{path}.securityContext.shareProcessNamespace"), true, why);
     }
     if spec.host_users == Some(false) {
+        // The capital letters are upstream's.
         for (field, shared) in
-            [("hostNetwork", spec.host_network), ("hostPID", spec.host_pid), ("hostIPC", spec.host_ipc)]
+            [("hostNetwork", spec.host_network), ("HostPID", spec.host_pid), ("HostIPC", spec.host_ipc)]
         {
             if shared == Some(true) {
-                errs.forbidden(format!("{path}.{field}"), "when `pod.Spec.HostUsers` is false");
+                errs.forbidden(format!("{path}.{field}"), "when `hostUsers` is false");
             }
         }
     }
@@ -190,16 +191,16 @@ pub(super) fn validate_pod(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     }
 }
 
-/// With `hostNetwork`, validates that `hostPort` equals `containerPort`. Applies to pods only, not templates.
+/// With `hostNetwork`, validates that `hostPort` equals `containerPort`, which is its default in a pod.
 pub(super) fn validate_host_ports(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     if spec.host_network != Some(true) {
         return;
     }
     for (index, container) in spec.containers.iter().enumerate() {
         for (at, port) in container.ports.iter().flatten().enumerate() {
-            if port.host_port != Some(port.container_port) {
-                let path = format!("{path}.containers[{index}].ports[{at}].containerPort");
-                errs.invalid(path, port.container_port, "must match `hostPort` when `hostNetwork` is true");
+            if let Some(number) = port.host_port.filter(|number| ![0, port.container_port].contains(number)) {
+                let path = format!("{path}.containers[{index}].ports[{at}].hostPort");
+                errs.invalid(path, number, "must match `containerPort` when `hostNetwork` is true");
             }
         }
     }

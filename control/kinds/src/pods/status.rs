@@ -33,8 +33,8 @@ pub(super) fn prepare(status: &mut PodStatus, before: &PodStatus) {
 /// Validates a status update.
 pub(super) fn validate(status: &PodStatus, before: &PodStatus, spec: &PodSpec, errs: &mut FieldErrors) {
     for (index, condition) in status.conditions.iter().flatten().enumerate() {
-        // The path is upstream's.
-        text::qualified_name(&condition.type_, format_args!("metadata.conditions[{index}].Type"), errs);
+        // The capital letter is upstream's.
+        text::qualified_name(&condition.type_, format_args!("status.conditions[{index}].Type"), errs);
     }
     let nominated = status.nominated_node_name.as_deref().unwrap_or_default();
     if !nominated.is_empty() && status.nominated_node_name != before.nominated_node_name {

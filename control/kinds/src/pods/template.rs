@@ -7,7 +7,7 @@ use corten_api::field::FieldErrors;
 use corten_api::meta::{LabelSelector, ObjectMeta};
 use corten_api::selector::Labels;
 
-use super::{defaults, validate as pods};
+use super::{defaults, strict, validate as pods};
 use crate::{meta, selectors, text};
 
 const NO_MATCH: &str = "`selector` does not match template `labels`";
@@ -22,25 +22,23 @@ pub(crate) fn labels(template: &PodTemplateSpec) -> BTreeMap<String, String> {
     template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default()
 }
 
-/// Validates a template's metadata and spec.
-pub(crate) fn validate(template: &PodTemplateSpec, path: &str, errs: &mut FieldErrors) {
-    validate_metadata(template, path, errs);
-    let Some(spec) = &template.spec else { return errs.required(format!("{path}.spec.containers"), "") };
-    pods::pod_spec(spec, &format!("{path}.spec"), errs);
-    if let Some(metadata) = &template.metadata {
-        super::options::validate(metadata, spec, path, errs);
+/// Validates a template's metadata and spec. `owner` is the metadata of the object that has the template.
+pub(crate) fn validate(template: &PodTemplateSpec, owner: &ObjectMeta, path: &str, errs: &mut FieldErrors) {
+    let metadata = template.metadata.clone().unwrap_or_default();
+    let (annotations_path, spec_path) = (format!("{path}.annotations"), format!("{path}.spec"));
+    meta::validate_labels(metadata.labels.iter().flatten(), &format!("{path}.labels"), errs);
+    meta::validate_annotations(metadata.annotations.iter().flatten(), &annotations_path, errs);
+    let Some(spec) = &template.spec else { return errs.required(format!("{spec_path}.containers"), "") };
+    pods::pod_spec(spec, &spec_path, errs);
+    if !strict::is_from_template(owner) {
+        strict::validate_annotations(&metadata, spec, &annotations_path, errs);
+        strict::validate_spec(spec, &spec_path, errs);
     }
+    super::options::validate(&metadata, spec, path, errs);
     if spec.ephemeral_containers.as_ref().is_some_and(|containers| !containers.is_empty()) {
         let why = "ephemeral containers not allowed in pod template";
         errs.forbidden(format!("{path}.spec.ephemeralContainers"), why);
     }
-}
-
-/// Validates a template's labels and annotations.
-pub(crate) fn validate_metadata(template: &PodTemplateSpec, path: &str, errs: &mut FieldErrors) {
-    let Some(metadata) = &template.metadata else { return };
-    meta::validate_labels(metadata.labels.iter().flatten(), &format!("{path}.labels"), errs);
-    meta::validate_annotations(metadata.annotations.iter().flatten(), &format!("{path}.annotations"), errs);
 }
 
 /// Validates the template of a long-running workload: `restartPolicy: Always` and no `activeDeadlineSeconds`.
@@ -110,10 +108,15 @@ pub(crate) fn warnings(new: Option<&PodTemplateSpec>, old: Option<&PodTemplateSp
 }
 
 /// Validates the template of a Deployment or ReplicaSet.
-pub(crate) fn validate_replicas(selector: &LabelSelector, template: &PodTemplateSpec, errs: &mut FieldErrors) {
+pub(crate) fn validate_replicas(
+    selector: &LabelSelector,
+    template: &PodTemplateSpec,
+    owner: &ObjectMeta,
+    errs: &mut FieldErrors,
+) {
     let path = "spec.template";
     validate_match(selector, template, path, errs);
-    validate(template, path, errs);
+    validate(template, owner, path, errs);
     // Upstream's message says "ReplicaSet" for both kinds.
     validate_long_running(template, "ReplicaSet", path, errs);
 }

@@ -1,17 +1,13 @@
-//! Validation of pod updates, including the `/resize` and `/ephemeralcontainers` subresources.
+//! Validation of pod updates, including the `/ephemeralcontainers` subresource.
 //!
 //! Wording: pkg/apis/core/validation of Kubernetes v1.36.
 
-use std::collections::BTreeMap;
-
 use corten_api::Typed;
-use corten_api::api::core::v1::{Container, PodSpec, ResourceRequirements};
+use corten_api::api::core::v1::{Affinity, Container, NodeSelectorTerm, PodSpec};
 use corten_api::field::FieldErrors;
-use corten_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 
-use super::containers::validate_image;
-use super::scheduling;
+use crate::text;
 
 const FORBIDDEN_UPDATE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
@@ -22,9 +18,6 @@ pub(super) fn validate(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
     {
         if after.len() != before.len() {
             return errs.forbidden(format!("spec.{field}"), "pod updates may not add or remove containers");
-        }
-        for (index, container) in after.iter().enumerate() {
-            validate_image(container, format_args!("spec.{field}[{index}].image"), errs);
         }
     }
     if !validate_deadline(new, old, errs) {
@@ -47,8 +40,12 @@ pub(super) fn validate(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
     }
     if validate_scheduling_gates(new, old, errs) {
         // While the pod is gated, its node selector and node affinity may be tightened.
-        allowed.node_selector = narrowed_node_selector(new, old).or(allowed.node_selector);
-        allowed.affinity = new.affinity.clone().filter(|_| is_affinity_narrowed(new, old)).or(allowed.affinity);
+        validate_node_selector(new, old, errs);
+        allowed.node_selector = new.node_selector.clone();
+        validate_node_affinity(required_terms(new), required_terms(old), errs);
+        if pod_affinities(new) == pod_affinities(old) {
+            allowed.affinity = new.affinity.clone();
+        }
     }
     allowed.scheduling_gates = new.scheduling_gates.clone();
     if allowed != *new {
@@ -94,9 +91,6 @@ fn validate_tolerations(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
             return errs.forbidden("spec.tolerations", why);
         }
     }
-    for (index, toleration) in all.iter().enumerate() {
-        scheduling::validate_toleration(toleration, &format!("spec.tolerations[{index}]"), errs);
-    }
 }
 
 /// Validates that scheduling gates are only removed. Returns whether the old pod was gated.
@@ -105,36 +99,52 @@ fn validate_scheduling_gates(new: &PodSpec, old: &PodSpec, errs: &mut FieldError
     for (index, gate) in new.scheduling_gates.iter().flatten().enumerate() {
         if !before.contains(gate) {
             let why = "only deletion is allowed, but found new scheduling gate";
-            errs.forbidden(format!("spec.schedulingGates[{index}]"), format!("{why} '{}'", gate.name));
+            errs.forbidden(format!("spec.schedulingGates[{index}].name"), format!("{why} '{}'", gate.name));
         }
     }
     !before.is_empty()
 }
 
-/// Returns the new node selector if it only adds to the old one.
-fn narrowed_node_selector(new: &PodSpec, old: &PodSpec) -> Option<BTreeMap<String, String>> {
-    let labels = new.node_selector.clone().unwrap_or_default();
-    let preserved = old.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
-    preserved.then_some(labels).filter(|_| new.node_selector.is_some())
+/// Validates that the node selector only gains labels.
+fn validate_node_selector(new: &PodSpec, old: &PodSpec, errs: &mut FieldErrors) {
+    let value_of = |key: &String| new.node_selector.as_ref()?.get(key);
+    if old.node_selector.iter().flatten().any(|(key, value)| value_of(key) != Some(value)) {
+        let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        text::invalid_value(&new.node_selector, why, "spec.nodeSelector", errs);
+    }
 }
 
-/// Whether only node affinity changed, and its required terms were only tightened.
-fn is_affinity_narrowed(new: &PodSpec, old: &PodSpec) -> bool {
-    let (mut after, mut before) = (new.affinity.clone().unwrap_or_default(), old.affinity.clone().unwrap_or_default());
-    let take = |affinity: &mut corten_api::api::core::v1::Affinity| {
-        affinity.node_affinity.take().and_then(|nodes| nodes.required_during_scheduling_ignored_during_execution)
+/// Returns the affinity without its node affinity.
+fn pod_affinities(spec: &PodSpec) -> Affinity {
+    Affinity { node_affinity: None, ..spec.affinity.clone().unwrap_or_default() }
+}
+
+fn required_terms(spec: &PodSpec) -> &[NodeSelectorTerm] {
+    let nodes = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+    let required = nodes.and_then(|nodes| nodes.required_during_scheduling_ignored_during_execution.as_ref());
+    required.map_or(&[], |selector| &selector.node_selector_terms)
+}
+
+/// Validates that the required terms of the node affinity, if there were any, only gain requirements.
+fn validate_node_affinity(new: &[NodeSelectorTerm], old: &[NodeSelectorTerm], errs: &mut FieldErrors) {
+    const PATH: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+    if !old.is_empty() && new.len() != old.len() {
+        let why = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        return text::invalid_value(&new, why, PATH, errs);
+    }
+    let extends = |after: &Option<Vec<_>>, before: &Option<Vec<_>>| {
+        after.as_deref().unwrap_or_default().starts_with(before.as_deref().unwrap_or_default())
     };
-    let (new_required, old_required) = (take(&mut after), take(&mut before));
-    let Some(old_required) = old_required else { return after == before };
-    let Some(new_required) = new_required else { return false };
-    let terms = new_required.node_selector_terms.iter().zip(&old_required.node_selector_terms);
-    after == before
-        && new_required.node_selector_terms.len() == old_required.node_selector_terms.len()
-        && terms.into_iter().all(|(term, old)| {
-            let has = |all: &Option<Vec<_>>, one| all.iter().flatten().any(|other| other == one);
-            old.match_expressions.iter().flatten().all(|one| has(&term.match_expressions, one))
-                && old.match_fields.iter().flatten().all(|one| has(&term.match_fields, one))
-        })
+    for (index, (after, before)) in new.iter().zip(old).enumerate().filter(|(_, (after, before))| after != before) {
+        // An empty term matches no node, so a requirement would widen it.
+        let is_narrower = *before != NodeSelectorTerm::default()
+            && extends(&after.match_expressions, &before.match_expressions)
+            && extends(&after.match_fields, &before.match_fields);
+        if !is_narrower {
+            let why = "only additions are allowed (no mutations or deletions)";
+            text::invalid_value(after, why, format_args!("{PATH}[{index}]"), errs);
+        }
+    }
 }
 
 /// Returns a diff of two specs for error messages: `- path: before`, `+ path: after`.
@@ -165,74 +175,6 @@ fn compare(before: &Value, after: &Value, path: &str, lines: &mut Vec<String>) {
         _ => {
             lines.extend(Some(before).filter(|value| !value.is_null()).map(|value| format!("- {path}: {value}")));
             lines.extend(Some(after).filter(|value| !value.is_null()).map(|value| format!("+ {path}: {value}")));
-        }
-    }
-}
-
-/// Validates a `/resize` update. `new` is the full requested spec, so that forbidden changes are rejected rather than
-/// dropped.
-pub(super) fn validate_resize(new: &PodSpec, old: &PodSpec, qos: (&str, &str), errs: &mut FieldErrors) {
-    if new.os.as_ref().is_some_and(|os| os.name == "windows") {
-        errs.forbidden("spec", "windows pods cannot be resized");
-    }
-    let (inits, inits_before) = (list(new.init_containers.as_ref()), list(old.init_containers.as_ref()));
-    if new.containers.len() != old.containers.len() || inits.len() != inits_before.len() {
-        return errs.forbidden("spec.containers", "pod updates may not add or remove containers");
-    }
-    if qos.0 != qos.1 {
-        errs.invalid("spec", qos.0, "Pod QOS Class may not change as a result of resizing");
-    }
-    let mut allowed = old.clone();
-    let mut resize = |container: &mut Container, changed: &Container, path: String| {
-        forbid_removals(changed.resources.as_ref(), container.resources.as_ref(), &path, errs);
-        container.resize_policy = changed.resize_policy.clone();
-        apply_resize(container.resources.get_or_insert_default(), changed.resources.as_ref());
-    };
-    for (index, (container, changed)) in allowed.containers.iter_mut().zip(&new.containers).enumerate() {
-        resize(container, changed, format!("spec.containers[{index}].resources"));
-    }
-    for (index, (container, changed)) in allowed.init_containers.iter_mut().flatten().zip(inits).enumerate() {
-        if container.restart_policy.as_deref() == Some("Always") {
-            resize(container, changed, format!("spec.initContainers[{index}].resources"));
-        }
-    }
-    if allowed != *new {
-        errs.forbidden("spec", format!("only cpu and memory resources are mutable\n{}", difference(&allowed, new)));
-    }
-}
-
-const RESIZABLE: [&str; 2] = ["cpu", "memory"];
-
-fn apply_resize(resources: &mut ResourceRequirements, changed: Option<&ResourceRequirements>) {
-    let copy = |target: &mut Option<BTreeMap<String, ApiQuantity>>, new: Option<&BTreeMap<String, ApiQuantity>>| {
-        let Some(new) = new else { return };
-        let target = target.get_or_insert_default();
-        for name in RESIZABLE {
-            if let Some(amount) = new.get(name) {
-                target.insert(name.to_owned(), amount.clone());
-            }
-        }
-    };
-    copy(&mut resources.limits, changed.and_then(|changed| changed.limits.as_ref()));
-    copy(&mut resources.requests, changed.and_then(|changed| changed.requests.as_ref()));
-}
-
-fn forbid_removals(
-    new: Option<&ResourceRequirements>,
-    old: Option<&ResourceRequirements>,
-    path: &str,
-    errs: &mut FieldErrors,
-) {
-    let limits =
-        |resources: Option<&ResourceRequirements>| resources.and_then(|r| r.limits.clone()).unwrap_or_default();
-    let requests =
-        |resources: Option<&ResourceRequirements>| resources.and_then(|r| r.requests.clone()).unwrap_or_default();
-    for (field, why, after, before) in [
-        ("limits", "resource limits cannot be removed", limits(new), limits(old)),
-        ("requests", "resource requests cannot be removed", requests(new), requests(old)),
-    ] {
-        if RESIZABLE.iter().any(|name| before.contains_key(*name) && !after.contains_key(*name)) {
-            errs.forbidden(format!("{path}.{field}"), why);
         }
     }
 }

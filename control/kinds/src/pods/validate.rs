@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use corten_api::api::core::v1::{PodDNSConfig, PodResourceClaim, PodSpec};
-use corten_api::field::FieldErrors;
+use corten_api::field::{FieldErrors, Problem};
 use corten_api::label;
 
 use super::{containers, resources, scheduling, security, volumes};
@@ -20,6 +20,7 @@ pub(crate) fn pod_spec(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     let pod = containers::PodContext { spec, volumes: &volumes, claims: &claims };
     containers::validate(&pod, path, errs);
     resources::validate_pod_level(spec, path, errs);
+    security::validate_host_ports(spec, path, errs);
     validate_policies(spec, path, errs);
     validate_names(spec, path, errs);
     crate::meta::validate_labels(spec.node_selector.iter().flatten(), &at("nodeSelector"), errs);
@@ -41,12 +42,35 @@ pub(crate) fn pod_spec(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     security::validate_os(spec, path, errs);
 }
 
-/// Validates rules that apply to new pods but not to templates.
+/// Validates the spec of a pod. Unlike a template, which a controller or a webhook may complete, it needs usable images.
+pub(super) fn pod(spec: &PodSpec, errs: &mut FieldErrors) {
+    pod_spec(spec, "spec", errs);
+    let inits = spec.init_containers.iter().flatten().map(|container| &container.image);
+    let ephemerals = spec.ephemeral_containers.iter().flatten().map(|container| &container.image);
+    validate_images("containers", spec.containers.iter().map(|container| &container.image), errs);
+    validate_images("initContainers", inits, errs);
+    validate_images("ephemeralContainers", ephemerals, errs);
+    for (index, volume) in spec.volumes.iter().flatten().enumerate() {
+        if let Some(image) = &volume.image {
+            let reference = image.reference.as_deref().unwrap_or_default();
+            text::required(reference, format_args!("spec.volumes[{index}].image.reference"), errs);
+        }
+    }
+}
+
+fn validate_images<'a>(list: &str, images: impl Iterator<Item = &'a Option<String>>, errs: &mut FieldErrors) {
+    for (index, image) in images.map(|image| image.as_deref().unwrap_or_default()).enumerate() {
+        if image != image.trim() {
+            errs.invalid(format!("spec.{list}[{index}].image"), image, "must not have leading or trailing whitespace");
+        }
+    }
+}
+
+/// Validates rules that apply only when a pod is created.
 pub(super) fn new_pod(spec: &PodSpec, errs: &mut FieldErrors) {
     if spec.ephemeral_containers.as_ref().is_some_and(|list| !list.is_empty()) {
         errs.forbidden("spec.ephemeralContainers", "cannot be set on create");
     }
-    security::validate_host_ports(spec, "spec", errs);
     let gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
     if gated && spec.node_name.as_ref().is_some_and(|name| !name.is_empty()) {
         errs.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared");
@@ -72,7 +96,6 @@ fn validate_names(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     for (field, value) in [
         ("serviceAccountName", &spec.service_account_name),
         ("nodeName", &spec.node_name),
-        ("schedulerName", &spec.scheduler_name),
         ("priorityClassName", &spec.priority_class_name),
         ("runtimeClassName", &spec.runtime_class_name),
     ] {
@@ -88,14 +111,14 @@ fn validate_names(spec: &PodSpec, path: &str, errs: &mut FieldErrors) {
     if let Some(name) = &spec.hostname_override {
         let path = format!("{path}.hostnameOverride");
         if name.len() > 64 {
-            errs.invalid(&path, name, "must be no more than 64 bytes");
+            errs.push(&path, Problem::TooLong(64));
         }
         text::subdomain(name, &path, errs);
         if spec.set_hostname_as_fqdn == Some(true) {
-            errs.forbidden(&path, "cannot be specified when `setHostnameAsFQDN` is true");
+            errs.forbidden(&path, "may not be specified when setHostnameAsFQDN is true");
         }
         if spec.host_network == Some(true) {
-            errs.forbidden(path, "cannot be specified when `hostNetwork` is true");
+            errs.forbidden(path, "may not be specified when hostNetwork is true");
         }
     }
 }
@@ -189,11 +212,11 @@ fn validate_dns_config(config: Option<&PodDNSConfig>, policy: Option<&str>, path
         text::invalid_value(&searches, &why, format_args!("{path}.searches"), errs);
     }
     for (index, search) in searches.iter().enumerate().filter(|(_, search)| *search != ".") {
-        // Allow underscores, and the trailing dot of a fully qualified name.
-        let plain = search.strip_suffix('.').unwrap_or(search).replace('_', "-");
-        let plain = plain.trim_start_matches('-');
+        // Allow underscores, also at the start of a label, and the trailing dot of a fully qualified name.
+        let labels = search.strip_suffix('.').unwrap_or(search).split('.');
+        let labels: Vec<_> = labels.map(|label| label.trim_start_matches('_').replace('_', "-")).collect();
         let path = format!("{path}.searches[{index}]");
-        text::report(label::subdomain_problems(plain), search, &path, errs);
+        text::report(label::subdomain_problems(&labels.join(".")), search, &path, errs);
     }
     for (index, option) in config.options.iter().flatten().enumerate() {
         if option.name.as_deref().is_none_or(str::is_empty) {

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::paths;
 use crate::persistent_volumes::validate_fc;
-use crate::{net, selectors, text};
+use crate::{net, persistent_volume_claims, selectors, text};
 
 const INVALID_MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 
@@ -50,7 +50,6 @@ fn validate_source(volume: &Volume, path: &str, errs: &mut FieldErrors) {
         "gitRepo" => &["repository"],
         "glusterfs" => &["endpoints", "path"],
         "hostPath" => &["path"],
-        "image" => &["reference"],
         "iscsi" => &["targetPortal", "iqn"],
         "nfs" => &["server", "path"],
         "persistentVolumeClaim" => &["claimName"],
@@ -171,27 +170,7 @@ fn validate_claim_template(
     errs: &mut FieldErrors,
 ) {
     let Some(template) = template else { return errs.required(path, "") };
-    let spec = &template.spec;
-    let modes = spec.access_modes.as_deref().unwrap_or_default();
-    if modes.is_empty() {
-        errs.required(format!("{path}.spec.accessModes"), "at least 1 access mode is required");
-    }
-    let known = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
-    for mode in modes.iter().filter(|mode| !known.contains(&mode.as_str())) {
-        errs.not_supported(format!("{path}.spec.accessModes"), mode, &known);
-    }
-    selectors::validate_optional(spec.selector.as_ref(), &format!("{path}.spec.selector"), errs);
-    let path = format!("{path}.spec.resources[storage]");
-    match spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()?.get("storage")) {
-        None => errs.required(path, ""),
-        Some(text) => match Quantity::from_api(text) {
-            Ok(size) if size.is_zero() || size.is_negative() => {
-                errs.invalid(path, &text.0, "must be greater than zero");
-            }
-            Ok(_) => {}
-            Err(error) => errs.invalid(path, &text.0, error.to_string()),
-        },
-    }
+    persistent_volume_claims::validate_spec(&template.spec, &format!("{path}.spec"), errs);
 }
 
 fn validate_projected(source: &ProjectedVolumeSource, path: &str, errs: &mut FieldErrors) {
@@ -242,7 +221,6 @@ fn validate_projection(part: &VolumeProjection, path: &str, files: &mut HashSet<
         .flat_map(|from| from.items.iter().flatten())
         .for_each(|item| check_unique(&item.path, errs));
     if let Some(token) = &part.service_account_token {
-        check_unique(&token.path, errs);
         let path = format!("{path}.serviceAccountToken.expirationSeconds");
         match token.expiration_seconds.unwrap_or(0) {
             seconds if seconds < 600 => errs.invalid(path, seconds, "may not specify a duration less than 10 minutes"),

@@ -10,12 +10,13 @@ use corten_api::api::core::v1::{ServicePort, ServiceSpec};
 use corten_api::field::{FieldErrors, Problem};
 use serde_json::json;
 
-use super::NODE_PORTS;
 use super::families::family_of;
+use super::node_ports::NODE_PORTS;
 use crate::common_warnings::non_canonical_ip;
 use crate::text::default_if_empty;
 use crate::{net, text};
 
+pub(super) const ONLY_LOAD_BALANCER: &str = "may only be used when `type` is 'LoadBalancer'";
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 const MAX_AFFINITY_SECONDS: i32 = 86_400;
 /// Every node has a rule for each port of each external IP.
@@ -185,9 +186,7 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
     if ports.is_empty() && !is_headless(spec) && kind != "ExternalName" {
         errs.required("spec.ports", "");
     }
-    // Earlier releases stored headless Services with duplicate ports.
-    let allows_duplicates = before.is_some_and(|before| is_headless(before) && before.ports == spec.ports);
-    self::validate_ports(ports, allows_duplicates, kind, errs);
+    self::validate_ports(ports, kind, errs);
     if external_ports(spec) > before.map_or(0, external_ports).max(MAX_EXTERNAL_PORTS) {
         let why = format!(
             "may not have more than {MAX_EXTERNAL_PORTS} combinations with spec.ports; remove addresses or ports"
@@ -209,6 +208,10 @@ pub(super) fn validate(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &
     validate_traffic_policies(spec, errs);
     if let Some(before) = before {
         validate_cluster_ip_update(spec, before, errs);
+        let health_checks = needs_health_check(before) && needs_health_check(spec);
+        if health_checks && spec.health_check_node_port != before.health_check_node_port {
+            errs.forbidden("spec.healthCheckNodePort", text::IMMUTABLE);
+        }
     }
 }
 
@@ -246,7 +249,7 @@ fn external_ports(spec: &ServiceSpec) -> usize {
     spec.external_ips.as_ref().map_or(0, Vec::len) * spec.ports.as_ref().map_or(0, Vec::len)
 }
 
-fn validate_ports(ports: &[ServicePort], allows_duplicates: bool, kind: &str, errs: &mut FieldErrors) {
+fn validate_ports(ports: &[ServicePort], kind: &str, errs: &mut FieldErrors) {
     let (mut names, mut numbers, mut node_ports) = (HashSet::new(), HashSet::new(), HashSet::new());
     for (index, port) in ports.iter().enumerate() {
         let path = |field: &str| format!("spec.ports[{index}].{field}");
@@ -281,7 +284,7 @@ fn validate_ports(ports: &[ServicePort], allows_duplicates: bool, kind: &str, er
             }
         }
         let key = (protocol, port.port);
-        if !numbers.insert(key) && !allows_duplicates {
+        if !numbers.insert(key) {
             // Upstream prints the port with only its number and protocol set.
             let shown = json!({"Name": "", "Protocol": protocol, "AppProtocol": null, "Port": port.port,
                 "TargetPort": 0, "NodePort": 0});
@@ -387,24 +390,23 @@ fn validate_ip_families(spec: &ServiceSpec, errs: &mut FieldErrors) {
 
 fn validate_load_balancer(spec: &ServiceSpec, before: Option<&ServiceSpec>, errs: &mut FieldErrors) {
     let is_load_balancer = has_type(spec, "LoadBalancer");
-    const ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
     // Upstream's error uses this capitalization.
     const RANGES: &str = "spec.LoadBalancerSourceRanges";
     let ranges = spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
     if !ranges.is_empty() && !is_load_balancer {
-        errs.forbidden(RANGES, ONLY);
+        errs.forbidden(RANGES, ONLY_LOAD_BALANCER);
     }
     for (index, range) in ranges.iter().enumerate() {
         net::validate_cidr(range.trim(), &format!("{RANGES}[{index}]"), errs);
     }
     if spec.allocate_load_balancer_node_ports.is_some() && !is_load_balancer {
-        errs.forbidden("spec.allocateLoadBalancerNodePorts", ONLY);
+        errs.forbidden("spec.allocateLoadBalancerNodePorts", ONLY_LOAD_BALANCER);
     } else if spec.allocate_load_balancer_node_ports.is_none() && is_load_balancer {
         errs.required("spec.allocateLoadBalancerNodePorts", "when `type` is 'LoadBalancer'");
     }
     if let Some(class) = &spec.load_balancer_class {
         if !is_load_balancer {
-            errs.forbidden("spec.loadBalancerClass", ONLY);
+            errs.forbidden("spec.loadBalancerClass", ONLY_LOAD_BALANCER);
         }
         text::qualified_name(class, "spec.loadBalancerClass", errs);
     }
@@ -449,11 +451,13 @@ fn validate_traffic_policies(spec: &ServiceSpec, errs: &mut FieldErrors) {
     text::one_of(spec.traffic_distribution.as_deref(), &known, "spec.trafficDistribution", errs);
 }
 
-/// Validates that cluster IPs and families are unchanged, except that a secondary one may be added or removed.
+/// Validates that cluster IPs and families are unchanged, except that a secondary one may be added or removed. A
+/// headless Service may change its families.
 fn validate_cluster_ip_update(spec: &ServiceSpec, before: &ServiceSpec, errs: &mut FieldErrors) {
     let old_ips = before.cluster_ips.as_deref().unwrap_or_default();
     if has_type(before, "ExternalName")
         || has_type(spec, "ExternalName")
+        || (is_headless(before) && is_headless(spec))
         || old_ips.first().is_none_or(String::is_empty)
     {
         return;

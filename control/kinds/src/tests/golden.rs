@@ -70,9 +70,10 @@ fn defaulting_preserves_set_fields() {
     assert!(seen > 50, "only {seen} kinds have a golden object");
     expect_test::expect![[r#"
         Namespace.metadata.labels.kubernetes.io/metadata.name: null became "nameValue"
+        Node.spec.podCIDRs[0]: "podCIDRsValue" became "podCIDRValue"
         Pod.spec.initContainers[0].resources.requests.limitsKey: null became "0"
         Pod.spec.containers[0].resources.requests.limitsKey: null became "0"
-        Pod.spec.resources.requests.limitsKey: null became "0"
+        Pod.spec.serviceAccount: "serviceAccountValue" became "serviceAccountNameValue"
         Secret.data.stringDataKey: null became "c3RyaW5nRGF0YVZhbHVl"
         Secret.stringData: {"stringDataKey":"stringDataValue"} became null
         StatefulSet.spec.volumeClaimTemplates[0].apiVersion: null became "v1"

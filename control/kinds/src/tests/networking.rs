@@ -188,7 +188,7 @@ fn priority_levels_and_flow_schemas_are_validated() {
         "FlowSchema",
         schema,
         &expect![[
-            r#"FlowSchema.flowcontrol.apiserver.k8s.io "a" is invalid: [spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have matchingPrecedence 1, spec.priorityLevelConfiguration.name: Required value: must reference a priority level, spec.rules[0].subjects[0].user: Required value: user is required when subject kind is 'User', spec.rules[0].subjects[0].group: Forbidden: group is forbidden when subject kind is not 'Group', spec.rules[0].resourceRules[0].verbs: Unsupported value: ["get","sing"]: supported values: "*", "create", "delete", "deletecollection", "get", "list", "patch", "post", "proxy", "update", "watch", spec.rules[0].resourceRules[0].apiGroups: Invalid value: ["*","a"]: if '*' is present, must not specify other api groups, spec.rules[0].resourceRules[0].resources: Required value: resource rules must supply at least one resource, spec.rules[0].resourceRules[0].namespaces: Required value: resource rules that are not cluster scoped must supply at least one namespace]"#
+            r#"FlowSchema.flowcontrol.apiserver.k8s.io "a" is invalid: [spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have matchingPrecedence 1, spec.priorityLevelConfiguration.name: Required value: must reference a priority level, spec.rules[0].subjects[0].user: Required value: user is required when subject kind is 'User', spec.rules[0].subjects[0].group: Forbidden: group is forbidden when subject kind is not 'Group', spec.rules[0].resourceRules[0].verbs: Unsupported value: ["get","sing"]: supported values: "create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch", spec.rules[0].resourceRules[0].apiGroups: Invalid value: ["*","a"]: if '*' is present, must not specify other api groups, spec.rules[0].resourceRules[0].resources: Required value: resource rules must supply at least one resource, spec.rules[0].resourceRules[0].namespaces: Required value: resource rules that are not cluster scoped must supply at least one namespace]"#
         ]],
     );
 }
@@ -225,6 +225,12 @@ fn csr_approval_is_final() {
     let mut denied = approved.clone();
     denied["status"]["conditions"] = json!([{"type": "Denied", "status": "True"}]);
     expect![[r#"CertificateSigningRequest.certificates.k8s.io "a" is invalid: status.conditions: Forbidden: updates may not remove a condition of type "Approved""#]].assert_eq(&message(run(denied, subresource(&approved))));
+    let mut reworded = approved.clone();
+    reworded["status"]["conditions"][0]["reason"] = "other".into();
+    assert_eq!(
+        run(reworded, Operation::UpdateStatus { old: &approved }).expect("the status update succeeds"),
+        approved
+    );
     let mut other = approved.clone();
     other["spec"]["signerName"] = "example.com/other".into();
     let other = run(other, Operation::Update { old: &approved }).expect("the update succeeds");

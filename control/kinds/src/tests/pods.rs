@@ -64,7 +64,7 @@ fn invalid_containers_are_rejected() {
         {"name": "C", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu", "divisor": "1k"}}}, {"name": "D", "valueFrom": {}}]);
     expect![[r#"
         spec.containers[0].env[0].name: Invalid value: "a=b": a valid environment variable name must consist only of printable ASCII characters other than '='
-        spec.containers[0].env[1].valueFrom.fieldRef.fieldPath: Invalid value: "status.phase": error converting fieldPath: field label not supported: status.phase
+        spec.containers[0].env[1].valueFrom.fieldRef.fieldPath: Unsupported value: "status.phase": supported values: "metadata.name", "metadata.namespace", "metadata.uid", "spec.nodeName", "spec.serviceAccountName", "status.hostIP", "status.hostIPs", "status.podIP", "status.podIPs"
         spec.containers[0].env[1].valueFrom: Invalid value: "": may not be specified when `value` is not empty
         spec.containers[0].env[2].valueFrom.resourceFieldRef.divisor: Invalid value: "1k": only divisor's values 1m and 1 are supported with the cpu resource
         spec.containers[0].env[3].valueFrom: Invalid value: "": must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`
@@ -75,7 +75,6 @@ fn invalid_containers_are_rejected() {
     let hook = json!({"preStop": {"sleep": {"seconds": 31}}, "stopSignal": "SIGTERM"});
     expect![[r#"
         spec.containers[0].lifecycle.preStop.sleep: Invalid value: 31: must be non-negative and less than terminationGracePeriodSeconds (30)
-        spec.containers[0].lifecycle.stopSignal: Forbidden: may not be set for containers with empty `spec.os.name`
         spec.containers[0].livenessProbe.tcpSocket: Forbidden: may not specify more than 1 handler type
         spec.containers[0].livenessProbe.exec.command: Required value
         spec.containers[0].livenessProbe.successThreshold: Invalid value: 2: must be 1
@@ -141,7 +140,7 @@ fn invalid_pod_specs_are_rejected() {
         spec.resourceClaims[0]: Invalid value: {"name":"r"}: must specify one of: `resourceClaimName`, `resourceClaimTemplateName`
         spec.ephemeralContainers[0].targetContainerName: Not found: "z"
         spec.ephemeralContainers[0].ports: Forbidden: cannot be set for an Ephemeral Container
-        spec.hostNetwork: Forbidden: when `pod.Spec.HostUsers` is false
+        spec.hostNetwork: Forbidden: when `hostUsers` is false
         spec.securityContext.fsGroup: Invalid value: -1: must be between 0 and 2147483647, inclusive
         spec.securityContext.sysctls[0].name: Invalid value: "net.a": may not be specified when 'hostNetwork' is true
         spec.securityContext.sysctls[1].name: Invalid value: "A": must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9](\*)?$
@@ -181,13 +180,12 @@ fn pod_updates_are_limited_to_mutable_fields() {
         Pod "a" is invalid: spec: Forbidden: pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)
         + spec.containers[0].command: ["a"]"#]].assert_eq(&message(change(&|pod| pod["spec"]["containers"][0]["command"] = json!(["a"]))));
     expect![[r#"Pod "a" is invalid: spec.tolerations: Forbidden: existing toleration can not be modified except its tolerationSeconds"#]].assert_eq(&message(change(&|pod| pod["spec"]["tolerations"] = json!([]))));
-    expect![[r#"Pod "a" is invalid: spec.schedulingGates[0]: Forbidden: only deletion is allowed, but found new scheduling gate 'h'"#]].assert_eq(&message(change(&|pod| pod["spec"]["schedulingGates"] = json!([{"name": "h"}]))));
+    expect![[r#"Pod "a" is invalid: spec.schedulingGates[0].name: Forbidden: only deletion is allowed, but found new scheduling gate 'h'"#]].assert_eq(&message(change(&|pod| pod["spec"]["schedulingGates"] = json!([{"name": "h"}]))));
 }
 
 #[test]
-fn resize_and_ephemeral_containers_change_only_their_fields() {
-    let sized = |cpu: &str, memory: &str| json!({"requests": {"cpu": cpu, "memory": memory}, "limits": {"cpu": cpu, "memory": memory}});
-    let old = create("Pod", pod_with_container(json!({"resources": sized("1", "1Gi")})));
+fn ephemeral_containers_change_only_their_field() {
+    let old = create("Pod", pod());
     let cx = WriteContext {
         now: "2026-01-01T00:00:00Z".parse().expect("a time"),
         claims: &FakeClaims,
@@ -199,26 +197,6 @@ fn resize_and_ephemeral_containers_change_only_their_fields() {
         edit(&mut new);
         kind("Pod").process(new, Operation::UpdateSubresource { old: &old, subresource }, &cx)
     };
-    let resized =
-        subresource(Subresource::Resize, &|pod| pod["spec"]["containers"][0]["resources"] = sized("2", "2Gi"))
-            .expect("the resize succeeds");
-    assert_eq!(
-        (&resized["metadata"]["generation"], &resized["spec"]["containers"][0]["resources"]["limits"]["cpu"]),
-        (&json!(2), &json!("2"))
-    );
-    expect![[
-        r#"Pod "a" is invalid: spec: Invalid value: "Burstable": Pod QOS Class may not change as a result of resizing"#
-    ]]
-    .assert_eq(&message(subresource(Subresource::Resize, &|pod| {
-        pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("500m");
-    })));
-    expect![[r#"
-        Pod "a" is invalid: spec: Forbidden: only cpu and memory resources are mutable
-        - spec.containers[0].image: "web:1"
-        + spec.containers[0].image: "web:2""#]]
-    .assert_eq(&message(subresource(Subresource::Resize, &|pod| {
-        pod["spec"]["containers"][0]["image"] = json!("web:2");
-    })));
     let debug = json!([{"name": "debug", "image": "sh:1"}]);
     let debugged = subresource(Subresource::EphemeralContainers, &|pod| {
         pod["spec"]["ephemeralContainers"] = debug.clone();
@@ -260,7 +238,7 @@ fn likely_mistakes_produce_warnings() {
     ]);
     let pod = kind("Pod").process(pod, Operation::Create, &cx).expect("the create succeeds");
     expect![[r#"
-        metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended: [a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')]
+        metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended: [must not contain dots]
         spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use "kubernetes.io/os" instead
         spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0].matchExpressions[0].key: beta.kubernetes.io/arch is deprecated since v1.14; use "kubernetes.io/arch" instead
         metadata.annotations[scheduler.alpha.kubernetes.io/critical-pod]: non-functional in v1.16+; use the "priorityClassName" field instead
@@ -404,7 +382,7 @@ fn pod_status_updates_are_validated_against_the_old_status() {
     let causes = refused.details.expect("details")["causes"].as_array().cloned().unwrap_or_default();
     let fields: Vec<&str> = causes.iter().filter_map(|cause| cause["field"].as_str()).collect();
     let expected = [
-        "metadata.conditions[0].Type",
+        "status.conditions[0].Type",
         "status.nominatedNodeName",
         "status.qosClass",
         "status.containerStatuses[0].state",

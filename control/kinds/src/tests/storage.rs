@@ -198,7 +198,6 @@ fn persistent_volume_claims_are_validated() {
         }}),
         &expect![[r#"
             spec.accessModes: Forbidden: may not use ReadWriteOncePod with other access modes
-            spec.resources[storage]: Invalid value: "-1": must be greater than or equal to 0
             spec.resources[storage]: Invalid value: "-1": must be greater than zero
             spec.storageClassName: Invalid value: "Fast": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')
             spec.volumeMode: Unsupported value: "Tape": supported values: "Block", "Filesystem"
@@ -232,7 +231,8 @@ fn only_bound_claims_can_be_resized() {
     let mut bound = create("PersistentVolumeClaim", claim());
     bound["spec"]["volumeName"] = "v".into();
     bound["spec"]["volumeAttributesClassName"] = "silver".into();
-    bound["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
+    bound["status"] =
+        json!({"phase": "Bound", "capacity": {"storage": "1Gi"}, "currentVolumeAttributesClassName": "silver"});
     let change = |size: &str, class: Value| {
         let mut new = bound.clone();
         new["spec"]["resources"]["requests"]["storage"] = size.into();
@@ -242,7 +242,7 @@ fn only_bound_claims_can_be_resized() {
     expect!["fine"].assert_eq(&change("3Gi", json!("gold")));
     expect!["spec.resources.requests.storage: Forbidden: field can not be less than status.capacity"]
         .assert_eq(&change("500Mi", json!("gold")));
-    expect!["spec.volumeAttributesClassName: Forbidden: update from non-nil value to nil is forbidden"]
+    expect!["spec.volumeAttributesClassName: Forbidden: update to nil is forbidden when status.currentVolumeAttributesClassName is not nil"]
         .assert_eq(&change("1Gi", json!(null)));
 }
 
@@ -305,7 +305,7 @@ fn resource_quotas_are_printed_and_validated() {
             spec.scopeSelector.matchExpressions: Invalid value: {"matchExpressions":[{"operator":"In","scopeName":"PriorityClass"},{"operator":"In","scopeName":"Terminating","values":["a"]},{"operator":"Exists","scopeName":"PriorityClass","values":["a"]},{"operator":"Y","scopeName":"X"}]}: unsupported scope applied to resource
             spec.scopeSelector.matchExpressions.values: Required value: must be at least one value when `operator` is 'In' or 'NotIn' for scope selector
             spec.scopeSelector.matchExpressions: Invalid value: {"matchExpressions":[{"operator":"In","scopeName":"PriorityClass"},{"operator":"In","scopeName":"Terminating","values":["a"]},{"operator":"Exists","scopeName":"PriorityClass","values":["a"]},{"operator":"Y","scopeName":"X"}]}: unsupported scope applied to resource
-            spec.scopeSelector.matchExpressions.operator: Invalid value: "In": must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity
+            spec.scopeSelector.matchExpressions.operator: Invalid value: "In": must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity
             spec.scopeSelector.matchExpressions: Invalid value: {"matchExpressions":[{"operator":"In","scopeName":"PriorityClass"},{"operator":"In","scopeName":"Terminating","values":["a"]},{"operator":"Exists","scopeName":"PriorityClass","values":["a"]},{"operator":"Y","scopeName":"X"}]}: unsupported scope applied to resource
             spec.scopeSelector.matchExpressions.values: Invalid value: ["a"]: must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector
             spec.scopeSelector.matchExpressions.scopeName: Invalid value: "X": unsupported scope
@@ -393,9 +393,9 @@ fn storage_classes_are_validated() {
         class,
         change,
         &expect![[r#"
-        parameters: Forbidden: updates to parameters are forbidden.
-        provisioner: Forbidden: updates to provisioner are forbidden.
-        reclaimPolicy: Forbidden: updates to reclaimPolicy are forbidden.
+        parameters: Invalid value: {"a":"b"}: field is immutable
+        provisioner: Invalid value: "example.com/other": field is immutable
+        reclaimPolicy: Invalid value: "Retain": field is immutable
         volumeBindingMode: Invalid value: "WaitForFirstConsumer": field is immutable"#]],
     );
     assert_create_errors(

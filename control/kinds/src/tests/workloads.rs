@@ -17,6 +17,10 @@ fn with_template(name: &str, spec: Value) -> Value {
     object
 }
 
+fn claim_template() -> Value {
+    json!({"metadata": {"name": "d"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
+}
+
 fn job(spec: Value) -> Value {
     let mut object = with_template("j", json!({"selector": null}));
     object["spec"]["template"]["spec"]["restartPolicy"] = "Never".into();
@@ -151,10 +155,7 @@ fn templates_do_not_get_pod_only_defaults() {
 #[test]
 fn workload_defaults_are_applied() {
     let mut lines = vec![
-        spec_and_status(
-            "StatefulSet",
-            with_template("s", json!({"volumeClaimTemplates": [{"metadata": {"name": "d"}}]})),
-        ),
+        spec_and_status("StatefulSet", with_template("s", json!({"volumeClaimTemplates": [claim_template()]}))),
         spec_and_status("DaemonSet", with_template("d", json!({}))),
         spec_and_status("ReplicationController", with_template("r", json!({"selector": null}))),
         spec_and_status("Job", job(json!({}))),
@@ -174,7 +175,7 @@ fn workload_defaults_are_applied() {
     cron["spec"]["jobTemplate"]["spec"].as_object_mut().expect("a map").shift_remove("template");
     lines.push(cron["spec"].to_string());
     expect_test::expect![[r#"
-        {"persistentVolumeClaimRetentionPolicy":{"whenDeleted":"Retain","whenScaled":"Retain"},"podManagementPolicy":"OrderedReady","replicas":1,"revisionHistoryLimit":10,"selector":{"matchLabels":{"app":"web"}},"updateStrategy":{"rollingUpdate":{"partition":0},"type":"RollingUpdate"},"volumeClaimTemplates":[{"apiVersion":"v1","kind":"PersistentVolumeClaim","metadata":{"name":"d"},"spec":{"volumeMode":"Filesystem"},"status":{"phase":"Pending"}}]}
+        {"persistentVolumeClaimRetentionPolicy":{"whenDeleted":"Retain","whenScaled":"Retain"},"podManagementPolicy":"OrderedReady","replicas":1,"revisionHistoryLimit":10,"selector":{"matchLabels":{"app":"web"}},"updateStrategy":{"rollingUpdate":{"partition":0},"type":"RollingUpdate"},"volumeClaimTemplates":[{"apiVersion":"v1","kind":"PersistentVolumeClaim","metadata":{"name":"d"},"spec":{"accessModes":["ReadWriteOnce"],"resources":{"requests":{"storage":"1Gi"}},"volumeMode":"Filesystem"},"status":{"phase":"Pending"}}]}
         {"availableReplicas":0,"replicas":0}
         {"revisionHistoryLimit":10,"selector":{"matchLabels":{"app":"web"}},"updateStrategy":{"rollingUpdate":{"maxSurge":0,"maxUnavailable":1},"type":"RollingUpdate"}}
         {"currentNumberScheduled":0,"desiredNumberScheduled":0,"numberMisscheduled":0,"numberReady":0}
@@ -194,7 +195,7 @@ fn workload_defaults_are_applied() {
 #[test]
 fn workload_processing_is_idempotent() {
     let objects = [
-        ("StatefulSet", with_template("s", json!({"volumeClaimTemplates": [{"metadata": {"name": "d"}}]}))),
+        ("StatefulSet", with_template("s", json!({"volumeClaimTemplates": [claim_template()]}))),
         ("DaemonSet", with_template("d", json!({}))),
         ("ReplicaSet", with_template("d", json!({}))),
         ("ReplicationController", with_template("r", json!({"selector": null}))),
@@ -230,7 +231,7 @@ fn jobs_get_generated_labels_and_selector() {
 #[test]
 fn invalid_workloads_are_rejected() {
     let expected = expect_test::expect![[r#"
-        StatefulSet.apps "web.1" is invalid: [metadata.name: Invalid value: "web.1": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?'), spec.replicas: Invalid value: -1: must be greater than or equal to 0, spec.serviceName: Invalid value: "A_b": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?'), spec.selector: Required value, spec.template.metadata.labels: Invalid value: {"app":"web"}: `selector` does not match template `labels`]
+        StatefulSet.apps "web.1" is invalid: [metadata.name: Invalid value: "web.1": must not contain dots, spec.replicas: Invalid value: -1: must be greater than or equal to 0, spec.serviceName: Invalid value: "A_b": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?'), spec.selector: Required value, spec.template.metadata.labels: Invalid value: {"app":"web"}: `selector` does not match template `labels`]
         StatefulSet.apps "w" is invalid: [spec.podManagementPolicy: Invalid value: "Never": must be 'OrderedReady' or 'Parallel', spec.updateStrategy.rollingUpdate: Invalid value: {}: only allowed for updateStrategy 'RollingUpdate', spec.persistentVolumeClaimRetentionPolicy.whenScaled: Unsupported value: "Keep": supported values: "Retain", "Delete", spec.ordinals.start: Invalid value: -1: must be greater than or equal to 0]
         StatefulSet.apps "w" is invalid: [spec.updateStrategy.rollingUpdate.partition: Invalid value: -2: must be greater than or equal to 0, spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid value: "0%": cannot be 0]
         StatefulSet.apps "w" is invalid: [spec.updateStrategy: Invalid value: {"type":"Now"}: must be 'RollingUpdate' or 'OnDelete', spec.template.spec.restartPolicy: Unsupported value: "Never": supported values: "Always", spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in StatefulSet is not Supported]
@@ -369,7 +370,7 @@ fn invalid_budgets_and_autoscalers_are_rejected() {
         PodDisruptionBudget.policy "b" is invalid: [spec.minAvailable: Invalid value: "101%": must not be greater than 100%, spec.unhealthyPodEvictionPolicy: Unsupported value: "Never": supported values: "AlwaysAllow", "IfHealthyBudget"]
         PodDisruptionBudget.policy "b" is invalid: [spec.maxUnavailable: Invalid value: "some": a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%'), spec.selector.matchExpressions[0].values: Required value: must be specified when `operator` is 'In' or 'NotIn']
         HorizontalPodAutoscaler.autoscaling "h" is invalid: [spec.maxReplicas: Invalid value: 3: must be greater than or equal to `minReplicas`, spec.scaleTargetRef.kind: Invalid value: "a/b": may not contain '/', spec.scaleTargetRef.name: Required value]
-        HorizontalPodAutoscaler.autoscaling "h" is invalid: [spec.minReplicas: Invalid value: 0: must be greater than or equal to 1, spec.maxReplicas: Invalid value: 0: must be greater than 0, spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas]
+        HorizontalPodAutoscaler.autoscaling "h" is invalid: [spec.minReplicas: Invalid value: 0: must be greater than or equal to 1, spec.maxReplicas: Required value: must be set and greater than 0, spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas]
         HorizontalPodAutoscaler.autoscaling "h" is invalid: spec.metrics[0].type: Unsupported value: "Weather": supported values: "ContainerResource", "External", "Object", "Pods", "Resource"
         HorizontalPodAutoscaler.autoscaling "h" is invalid: [spec.metrics[0].pods.target.type: Required value: must specify a metric target type, spec.metrics[0].pods.target.type: Invalid value: "": must be either Utilization, Value, or AverageValue, spec.metrics[0].pods.target.averageValue: Required value: must specify a positive target averageValue, spec.metrics[0].pods: Forbidden: must populate the given metric source only]
         HorizontalPodAutoscaler.autoscaling "h" is invalid: [spec.metrics[0].pods.metric.name: Invalid value: "a/b": may not contain '/', spec.metrics[0].pods.target.type: Invalid value: "Most": must be either Utilization, Value, or AverageValue, spec.metrics[0].pods.target.averageValue: Required value: must specify a positive target averageValue]
@@ -491,7 +492,7 @@ fn inconsistent_job_status_is_rejected() {
         Job.batch "j" is invalid: [status.completedIndexes: Invalid value: "0-3": error parsing completedIndexes: too large index: "3", status.failedIndexes: Invalid value: "1": cannot set non-null failedIndexes when backoffLimitPerIndex is null]
         Job.batch "j" is invalid: [status.completionTime: Invalid value: "2026-01-01T00:00:00Z": cannot set completionTime when there is no Complete=True condition, status.ready: Invalid value: 2: cannot set more ready pods than active]
         Job.batch "j" is invalid: [status.conditions: Invalid value: cannot disable the terminal Complete=True condition, status.succeeded: Invalid value: 2: cannot decrease the succeeded counter, status.conditions: Invalid value: cannot disable the SuccessCriteriaMet=True condition]
-        Job.batch "j" is invalid: [status.terminating: Invalid value: 1: terminating>0 is invalid for finished job, status.completionTime: Invalid value: "2026-01-01T00:02:00Z": completionTime cannot be mutated]"#]].assert_eq(&lines.join("\n"));
+        Job.batch "j" is invalid: [status.terminating: Invalid value: 1: terminating>0 is invalid for finished job, status.completionTime: Invalid value: "2026-01-01T00:02:00Z": field is immutable]"#]].assert_eq(&lines.join("\n"));
 }
 
 #[test]
@@ -683,7 +684,7 @@ fn autoscaler_v1_conversion_round_trips() {
         }"#]].assert_eq(&serde_json::to_string_pretty(&served).expect("JSON"));
     assert_eq!(v1.to_stored(served).expect("converts to v2"), hub);
     let plain = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"},
-        "spec": {"maxReplicas": 3, "scaleTargetRef": {"kind": "D", "name": "d"}, "targetCPUUtilizationPercentage": 60}});
+        "spec": {"maxReplicas": 3, "scaleTargetRef": {"apiVersion": "a/v1", "kind": "D", "name": "d"}, "targetCPUUtilizationPercentage": 60}});
     let stored = v1.to_stored(plain).expect("converts to v2");
     let created = create("HorizontalPodAutoscaler", stored);
     assert_eq!(v1.to_served(created).expect("converts to v1")["spec"]["targetCPUUtilizationPercentage"], 60);
