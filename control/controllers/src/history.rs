@@ -112,7 +112,8 @@ pub(crate) fn revisions_to_prune(
     limit: Option<i32>,
     is_live: impl Fn(&ControllerRevision) -> bool,
 ) -> Vec<Arc<ControllerRevision>> {
-    let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(0);
+    // A negative limit keeps every revision.
+    let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
     let unused: Vec<&Arc<ControllerRevision>> = revisions.iter().filter(|revision| !is_live(revision)).collect();
     unused.iter().take(unused.len().saturating_sub(limit)).map(|revision| Arc::clone(revision)).collect()
 }
@@ -281,6 +282,7 @@ mod tests {
         assert_eq!(pruned(3), Vec::<i64>::new());
         assert_eq!(pruned(1), [1, 3]);
         assert_eq!(pruned(0), [1, 3, 4]);
+        assert_eq!(pruned(-1), Vec::<i64>::new());
     }
 
     #[test]

@@ -103,6 +103,10 @@ impl Kind for StatefulSets {
             let path = format!("spec.volumeClaimTemplates[{index}]");
             warnings.extend(claim.spec.iter().flat_map(|claim| common_warnings::claim(claim, &path)));
         }
+        if spec.revision_history_limit.is_some_and(|limit| limit < 0) {
+            let why = "a negative value retains all historical revisions; a value >= 0 is recommended";
+            warnings.push(format!("spec.revisionHistoryLimit: {why}"));
+        }
         warnings
     }
 
@@ -176,7 +180,6 @@ fn validate_spec(spec: &StatefulSetSpec, metadata: &ObjectMeta, errs: &mut Field
     }
     counts::not_negative(spec.replicas, "spec.replicas", errs);
     counts::not_negative(spec.min_ready_seconds, "spec.minReadySeconds", errs);
-    counts::not_negative(spec.revision_history_limit, "spec.revisionHistoryLimit", errs);
     let start = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start);
     counts::not_negative(start, "spec.ordinals.start", errs);
     if let Some(service) = spec.service_name.as_deref().filter(|name| !name.is_empty()) {
