@@ -58,8 +58,8 @@ impl View for EventsV1 {
                 errs.required("series.lastObservedTime", "");
             }
         }
-        if old.is_some() {
-            return;
+        if let Some(old) = old {
+            return validate_update(event, old, errs);
         }
         // The hub reports a missing name, and accepts any path segment.
         if let Some(name) = event.metadata.name.as_deref().filter(|name| !name.is_empty()) {
@@ -134,5 +134,27 @@ impl View for EventsV1 {
             series,
             type_: event.type_,
         })
+    }
+}
+
+/// Validates that an update changes only the metadata and the series.
+fn validate_update(new: &core::v1::Event, old: &core::v1::Event, errs: &mut FieldErrors) {
+    text::unchanged(&new.involved_object, &old.involved_object, "involvedObject", errs);
+    text::unchanged(&new.related, &old.related, "related", errs);
+    let [source, old_source] = [new, old].map(|event| event.source.clone().unwrap_or_default());
+    text::unchanged(&source, &old_source, "source", errs);
+    text::unchanged(&new.first_timestamp, &old.first_timestamp, "firstTimestamp", errs);
+    text::unchanged(&new.last_timestamp, &old.last_timestamp, "lastTimestamp", errs);
+    text::unchanged(&new.event_time, &old.event_time, "eventTime", errs);
+    text::unchanged(&new.count.unwrap_or(0), &old.count.unwrap_or(0), "count", errs);
+    for (field, after, before) in [
+        ("reason", &new.reason, &old.reason),
+        ("message", &new.message, &old.message),
+        ("type", &new.type_, &old.type_),
+        ("action", &new.action, &old.action),
+        ("reportingController", &new.reporting_component, &old.reporting_component),
+        ("reportingInstance", &new.reporting_instance, &old.reporting_instance),
+    ] {
+        text::unchanged(&after.as_deref().unwrap_or_default(), &before.as_deref().unwrap_or_default(), field, errs);
     }
 }

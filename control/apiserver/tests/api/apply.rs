@@ -426,11 +426,11 @@ async fn managers_conflict_across_api_versions() {
     let expected = r#"Apply failed with 1 conflict: conflict with "b": .message"#;
     assert_eq!((code, &status["message"]), (409, &json!(expected)));
     // An update in one API version takes ownership from managers in the other.
-    let patch = json!({"note": "fourth"}).to_string();
-    let (code, object) = api.send(Method::PATCH, &format!("{grouped}?fieldManager=u"), MERGE, patch).await;
+    let patch = json!({"reason": "Other"}).to_string();
+    let (code, object) = api.send(Method::PATCH, &format!("{core}?fieldManager=u"), MERGE, patch).await;
     assert_eq!(code, 200, "{object}");
     let sets = managed_fields(&object);
-    assert!(!sets.contains("f:message") && sets.contains(r#"u Update events.k8s.io/v1: {"f:note":{}}"#), "{sets}");
+    assert!(sets.matches("f:reason").count() == 1 && sets.contains(r#"u Update v1: {"f:reason":{}}"#), "{sets}");
 }
 
 #[tokio::test]

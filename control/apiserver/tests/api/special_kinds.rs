@@ -37,11 +37,12 @@ async fn event_is_served_in_both_api_groups() {
     assert_eq!((code, &response["kind"], &response["note"]), (201, &json!("Event"), &json!("other")), "{response}");
     assert_eq!(api.get(&format!("{CORE}/b")).await.1["message"], "other");
 
-    let patch = r#"{"note":"patched"}"#;
     let path = format!("{GROUPED}/b");
-    let (code, response) = api.send(Method::PATCH, &path, "application/merge-patch+json", patch).await;
-    assert_eq!((code, &response["note"]), (200, &json!("patched")), "{response}");
-    assert_eq!(api.get(&format!("{CORE}/b")).await.1["message"], "patched");
+    let merge = async |path: &str, patch: &'static str| {
+        api.send(Method::PATCH, path, "application/merge-patch+json", patch).await.0
+    };
+    assert_eq!(merge(&path, r#"{"note":"patched"}"#).await, 422, "only the series can change in this group");
+    assert_eq!(merge(&format!("{CORE}/b"), r#"{"message":"patched"}"#).await, 200);
 
     let (_, list) = api.get(&format!("{GROUPED}?fieldSelector=regarding.name%3Db")).await;
     assert_eq!((&list["apiVersion"], &list["kind"]), (&json!("events.k8s.io/v1"), &json!("EventList")));
