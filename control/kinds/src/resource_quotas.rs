@@ -65,10 +65,6 @@ impl Kind for ResourceQuotas {
         if sorted(spec) != sorted(before) {
             text::invalid_value(&spec.scopes, text::IMMUTABLE, "spec.scopes", errs);
         }
-        let scoped = |spec: &ResourceQuotaSpec| spec.scope_selector.clone().filter(|s| s.match_expressions.is_some());
-        if scoped(spec) != scoped(before) {
-            text::invalid_value(&spec.scope_selector, text::IMMUTABLE, "spec.scopeSelector", errs);
-        }
     }
 
     fn validate_status(quota: &ResourceQuota, _old: &ResourceQuota, errs: &mut FieldErrors) {

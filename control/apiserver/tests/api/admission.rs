@@ -374,6 +374,9 @@ async fn scoped_quotas_count_only_matching_pods() {
     )
     .await;
     create(&api, PODS, &pod_with_resources("e", json!({"requests": {"cpu": "1"}}))).await;
+    let patch = json!({"spec": {"scopeSelector": null}}).to_string();
+    let (code, _) = api.send(Method::PATCH, &format!("{QUOTAS}/critical"), "application/merge-patch+json", patch).await;
+    assert_eq!((code, &*quota_usage(&api, "critical").await), (200, r#"{"pods":"3"}"#), "a new selector is recounted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -71,9 +71,9 @@ pub(crate) fn conflict_error(charges: &Charges) -> Status {
     Status::modified(&kind, quota["metadata"]["name"].as_str().unwrap_or_default())
 }
 
-/// Computes the status of a quota that is new or whose hard limits changed.
+/// Computes the status of a quota that is new or whose hard limits or scope selector changed.
 pub(super) fn init_status(write: &Attempt<'_>, quota: &mut Value) {
-    if hard_limits_changed(write, quota) {
+    if limits_changed(write, quota) {
         let include_self = write.old.is_none();
         compute_status(&write.admission.storage, write.snapshot, write.namespace, quota, include_self);
     }
@@ -85,10 +85,14 @@ fn needs_recount(write: &Attempt<'_>, quota: &Value) -> bool {
     is_quota(write.names()) && write.old.is_none_or(|old| old["status"] != quota["status"])
 }
 
-/// Returns whether a quota is new or its hard limits changed.
-fn hard_limits_changed(write: &Attempt<'_>, quota: &Value) -> bool {
+/// Returns whether a quota is new or its hard limits or scope selector changed.
+fn limits_changed(write: &Attempt<'_>, quota: &Value) -> bool {
     let hard = |quota: &Value| quota["spec"]["hard"].as_object().cloned().unwrap_or_default();
-    is_quota(write.names()) && write.old.is_none_or(|old| old["status"]["hard"] != Value::from(hard(quota)))
+    let differs = |old: &Value| {
+        old["status"]["hard"] != Value::from(hard(quota))
+            || old["spec"]["scopeSelector"] != quota["spec"]["scopeSelector"]
+    };
+    is_quota(write.names()) && write.old.is_none_or(differs)
 }
 
 /// Computes a quota's status from the stored objects. `include_self` also counts the quota itself, if it is not stored
