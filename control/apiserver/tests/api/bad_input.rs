@@ -244,7 +244,7 @@ fn cases() -> Vec<Case> {
             SERVICES,
             JSON,
             json!({"metadata": {"name": "1.a"}, "spec": {"ports": [{"port": 80}]}}).to_string(),
-            "422 Invalid | Service \"1.a\" is invalid: metadata.name: Invalid value: \"1.a\": a lowercase RFC 1123 label must",
+            "422 Invalid | Service \"1.a\" is invalid: metadata.name: Invalid value: \"1.a\": must not contain dots",
         ),
         post(
             "another namespace",
