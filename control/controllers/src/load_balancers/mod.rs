@@ -317,7 +317,7 @@ async fn advance(cx: &Context, service: &Service, outcome: Option<&Outcome>) -> 
                 return Ok(());
             }
             match outcome {
-                None => record_event("DeletingLoadBalancer", "Deleting load balancer"),
+                None => {}
                 Some(Err(why)) => cx.warning(service, why.reason, &*why.message),
                 Some(Ok(_)) if ingress_ips(service).next().is_some() => {
                     record_event("UpdatedLoadBalancer", "Updated load balancer with new hosts");
@@ -330,6 +330,7 @@ async fn advance(cx: &Context, service: &Service, outcome: Option<&Outcome>) -> 
             statuses::update(cx, service, &before, &without_problems(&before)).await?;
         }
         Step::RemoveFinalizer => {
+            record_event("DeletingLoadBalancer", "Deleting load balancer");
             let others =
                 service.finalizers().iter().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER).collect();
             set_finalizers(cx, service, others).await?;
