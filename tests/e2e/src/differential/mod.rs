@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn case_files_parse() {
-        let names = ["crd", "resource", "admission", "api"].map(str::to_owned);
+        let names = ["crd", "resource", "admission", "api", "kinds", "server"].map(str::to_owned);
         let topics = load(&names).unwrap();
         assert!(topics.len() >= 10 && topics.iter().all(|(_, cases)| !cases.is_empty()));
     }

@@ -54,7 +54,7 @@ async fn resize_is_in_place_or_restarts_according_to_policy() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resize_beyond_free_resources_is_deferred_or_infeasible() -> Result<()> {
+async fn resize_beyond_free_resources_is_deferred_or_forbidden() -> Result<()> {
     let (cluster, machine) = one_machine().await?;
     let node: corten_api::api::core::v1::Node = kube::Api::all(cluster.client()).get("node-1").await?;
     let cpus =
@@ -79,8 +79,8 @@ async fn resize_beyond_free_resources_is_deferred_or_infeasible() -> Result<()> 
             })
             .await
     };
-    resize(&cluster, json!({"cpu": format!("{}", all + 1)})).await?;
-    pending("Infeasible").await?;
+    let refusal = resize(&cluster, json!({"cpu": format!("{}", all + 1)})).await.expect_err("it can never fit");
+    ensure!(format!("{refusal:#}").contains("didn't have enough allocatable resources"), "{refusal:#}");
     resize(&cluster, json!({"cpu": "500m"})).await?;
     pending("Deferred").await?;
     // A restarted agent remembers the allocated resources.
