@@ -54,7 +54,8 @@ async fn second_deletion_can_shorten_the_grace_period() -> Result<()> {
     cluster.advance(seconds(10)).await;
     delete(&cluster, Some(5)).await?;
     wait_for_deletion(&cluster).await?;
-    assert_eq!(gaps(&machine, |line| line.starts_with("signal") || line.starts_with("kill")), [15]);
+    // The new period has passed already, so only the minimum of 2 s remains.
+    assert_eq!(gaps(&machine, |line| line.starts_with("signal") || line.starts_with("kill")), [12]);
     Ok(())
 }
 
