@@ -47,8 +47,11 @@ const ROOT_MODULES: [Tests; 2] = [(XTASK, "dist::tests::installation::"), (BENCH
 /// Unit tests that need root, for example to mount.
 const ROOT_UNIT_TESTS: &[Test] = &[
     ("corten-agent", "bind_mount_replaces_the_previous_one"),
+    ("corten-agent", "files_that_refuse_the_group_are_skipped"),
     ("corten-agent", "fs_group_is_applied_recursively_without_following_symlinks"),
+    ("corten-agent", "fs_group_is_not_applied_again_to_a_volume_in_use"),
     ("corten-agent", "memory_and_sub_paths_are_mounted_and_unmounted"),
+    ("corten-agent", "memory_is_sized_by_the_node_and_dev_shm_follows_the_ipc_namespace"),
     ("corten-agent", "missing_mount_helper_is_reported"),
     ("corten-agent", "nothing_is_deleted_through_a_mount_or_a_link"),
     ("corten-agent", "unresponsive_storage_server_times_out"),

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 /// The group, kind and plural of each resource. Those of the core group come first.
 const KINDS: &str = "/Pod/pods /Node/nodes /Namespace/namespaces /Service/services /Event/events /Secret/secrets \
-    /PersistentVolumeClaim/persistentvolumeclaims apps/Deployment/deployments apps/ReplicaSet/replicasets \
-    apps/StatefulSet/statefulsets batch/Job/jobs batch/CronJob/cronjobs \
+    /ConfigMap/configmaps /PersistentVolumeClaim/persistentvolumeclaims apps/Deployment/deployments \
+    apps/ReplicaSet/replicasets apps/StatefulSet/statefulsets batch/Job/jobs batch/CronJob/cronjobs \
     networking.k8s.io/NetworkPolicy/networkpolicies networking.k8s.io/Ingress/ingresses example.com/Widget/widgets \
     rbac.authorization.k8s.io/RoleBinding/rolebindings rbac.authorization.k8s.io/Role/roles \
     autoscaling/HorizontalPodAutoscaler/horizontalpodautoscalers";
