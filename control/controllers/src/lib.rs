@@ -133,7 +133,7 @@ const CONTROLLERS: &[(&str, Controller)] = &[
     ("node-ipam", |cx| node_ipam::run(cx).boxed()),
 ];
 
-/// What runs in place of a disabled controller, so that its finalizers do not block deletions. A controller whose
+/// The task that replaces a disabled controller, so that its finalizers do not block deletions. A controller whose
 /// finalizers protect something in use runs itself, and does only that part of its work ([`Context::is_disabled`]).
 const CLEANUPS: &[(&str, Controller)] = &[
     ("service", |cx| load_balancers::run_disabled(cx).boxed()),

@@ -1,4 +1,4 @@
-//! What remains of the load balancer controller while it is disabled.
+//! The cleanup that runs while the load balancer controller is disabled.
 
 use corten_api::api::core::v1::Service;
 use corten_client::{Informer, Key, Next, Queue};
