@@ -47,7 +47,7 @@ pub fn import_volume(
         // Otherwise a pod that arrives meanwhile would get an empty volume.
         cluster.update(&claim, |claim| json::set_annotation(claim, AWAIT_IMPORT_ANNOTATION, "true"))?;
     }
-    let bytes = source.send(key, &volume, &destination).context("the import failed, and the claim is unchanged")?;
+    let bytes = source.send(key, &volume, &destination).context("the import failed, and no data was changed")?;
 
     let _deferred = cluster.defer_signals()?;
     let current = find_claim(cluster, key)?;
