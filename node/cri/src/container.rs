@@ -69,7 +69,13 @@ pub(crate) fn container(
         working_dir: spec.cwd.to_string_lossy().into_owned(),
         envs: spec.env.iter().map(|variable| key_value(variable)).collect(),
         mounts: spec.mounts.iter().map(|spec_mount| mount(spec_mount, features)).collect::<Result<_, _>>()?,
-        devices: spec.devices.iter().map(device).collect(),
+        devices: spec.devices.iter().filter(|it| it.cdi_name().is_none()).map(device).collect(),
+        cdi_devices: spec
+            .devices
+            .iter()
+            .filter_map(ports::Device::cdi_name)
+            .map(|name| corten_grpc::cri::CdiDevice { name: name.to_owned() })
+            .collect(),
         labels: container_labels,
         annotations: labels([(IMAGE, &spec.image), (STREAMS, &streams.collect::<Vec<_>>().join(" "))]),
         log_path: log_path.to_string_lossy().into_owned(),
@@ -286,6 +292,15 @@ pub(crate) mod tests {
             oom_score_adj: 500,
             target: None,
         }
+    }
+
+    #[test]
+    fn cdi_devices_are_passed_by_name() {
+        let mut spec = spec();
+        spec.devices.push(ports::Device::cdi("example.com/widget=0"));
+        let config = container(&spec, &pod(), ALL).expect("a container");
+        let names: Vec<&str> = config.cdi_devices.iter().map(|device| device.name.as_str()).collect();
+        assert_eq!((names, config.devices.len()), (vec!["example.com/widget=0"], 1));
     }
 
     fn pod() -> PodSandboxConfig {

@@ -122,23 +122,32 @@ impl AllowedDevice {
     }
 }
 
-/// Resolves devices to the nodes for the shim to create and the rules for the cgroup.
-pub(crate) fn resolve(devices: &[Device]) -> Result<(Vec<corten_shim::Device>, Vec<AllowedDevice>)> {
-    let mut found = (Vec::new(), Vec::new());
-    for Device { source, target, access } in &devices.iter().flat_map(expand).collect::<Vec<_>>() {
-        let failed = |why: String| Error::new("CreateContainerError", format!("cannot use device {source:?}: {why}"));
-        // Follow symlinks, because disks are often named by one.
-        let metadata = std::fs::metadata(source).map_err(|error| failed(error.to_string()))?;
-        let (is_block, is_char) = (metadata.file_type().is_block_device(), metadata.file_type().is_char_device());
-        if !is_block && !is_char {
-            return Err(failed("not a device node".to_owned()));
-        }
-        let number = (rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev()));
-        let (mode, owner) = (metadata.mode() & 0o777, (metadata.uid(), metadata.gid()));
-        found.0.push(corten_shim::Device { target: target.clone(), is_block, number, mode, owner });
-        found.1.push(AllowedDevice { is_block, number, access: access.clone() });
+/// The nodes for the shim to create, and the rules for the cgroup.
+pub(crate) type Devices = (Vec<corten_shim::Device>, Vec<AllowedDevice>);
+
+/// Resolves device nodes of the host.
+pub(crate) fn resolve(devices: &[Device]) -> Result<Devices> {
+    let mut found = Devices::default();
+    for Device { source, target, access } in devices.iter().flat_map(expand) {
+        let node = inspect(&source, &target).map_err(|why| Error::new("CreateContainerError", why))?;
+        found.1.push(AllowedDevice { is_block: node.is_block, number: node.number, access });
+        found.0.push(node);
     }
     Ok(found)
+}
+
+/// Returns a node at `target` that is like the host's node at `source`.
+pub(crate) fn inspect(source: &Path, target: &Path) -> Result<corten_shim::Device, String> {
+    let failed = |why: String| format!("cannot use device {source:?}: {why}");
+    // Follow symlinks, because disks are often named by one.
+    let metadata = std::fs::metadata(source).map_err(|error| failed(error.to_string()))?;
+    let (is_block, is_char) = (metadata.file_type().is_block_device(), metadata.file_type().is_char_device());
+    if !is_block && !is_char {
+        return Err(failed("not a device node".to_owned()));
+    }
+    let number = (rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev()));
+    let (mode, owner) = (metadata.mode() & 0o777, (metadata.uid(), metadata.gid()));
+    Ok(corten_shim::Device { target: target.to_owned(), is_block, number, mode, owner })
 }
 
 /// Replaces a directory with the device nodes below it, if it has any.

@@ -27,6 +27,7 @@ use tracing::Instrument;
 
 use crate::app_armor;
 use crate::capabilities;
+use crate::cdi;
 use crate::cgroup::Cgroups;
 use crate::connect::connect;
 use crate::devices;
@@ -52,6 +53,7 @@ pub struct Engine {
     /// Serializes the allocation of user namespace ID ranges.
     ids: Mutex<()>,
     logs: LogLimits,
+    cdi_dirs: Vec<PathBuf>,
     /// UIDs of the pods whose shim has an overdue response, so that only the first caller waits for it.
     overdue: Arc<Mutex<BTreeSet<String>>>,
     self_test_failure: Mutex<Option<Error>>,
@@ -83,6 +85,7 @@ impl Engine {
             locks: KeyedMutex::default(),
             ids,
             logs,
+            cdi_dirs: config.cdi_dirs,
             overdue: Arc::default(),
             self_test_failure: Mutex::default(),
         });
@@ -278,6 +281,13 @@ impl Engine {
         let _guard = self.locks.lock(&spec.pod_uid).await;
         let pod = self.dirs.spec(&spec.pod_uid)?;
         shim::check_features(self.dirs.shim_version(&spec.pod_uid)?, &spec)?;
+        let mut devices = devices::Devices::default();
+        if shim::has_cdi_device(&spec) {
+            let (dirs, has_user_namespace) = (self.cdi_dirs.clone(), pod.user_namespace);
+            let inject =
+                move || cdi::inject(&dirs, &mut spec, &mut options, has_user_namespace).map(|it| (spec, options, it));
+            (spec, options, devices) = blocking(inject).await??;
+        }
         let mut capabilities = capabilities::for_container(&spec)?;
         let seccomp_profile = match &spec.seccomp {
             Seccomp::File(path) => Some(seccomp_profile(path)?),
@@ -286,7 +296,8 @@ impl Engine {
         let layers = layers_of(images, &spec.image)?;
         let mounts = resolve_mounts(images, spec.mounts)?;
         let app_armor = app_armor::resolve(spec.app_armor, spec.privileged).await?;
-        let (devices, allowed) = devices::resolve(&spec.devices)?;
+        let (nodes, rules) = devices::resolve(&spec.devices)?;
+        let (devices, allowed) = ([nodes, devices.0].concat(), [rules, devices.1].concat());
         let record = Record { stop_signal: spec.stop_signal, state: None };
         self.dirs.claim(&spec.pod_uid, &spec.id, &record).map_err(failed("cannot claim the container's directory"))?;
         let cgroup = self.cgroups.pod(&pod.qos, &spec.pod_uid).join(&spec.id);

@@ -3,7 +3,8 @@
 //! ```text
 //! <run-dir>/pods/<uid>/                 pod.json (removing.json during removal), the shim's socket, exit files, and a
 //!                                       record container-<id> for every container, which also claims its directory;
-//!                                       ids-<first> if the pod has a user namespace
+//!                                       ids-<first> if the pod has a user namespace; bundle-<id> while a container
+//!                                       with hooks runs
 //! <data-dir>/containers/<id>/           overlay upper and work directories of a container
 //! ```
 //! The shim sets up a container's namespaces, mounts and capabilities. This crate creates the cgroups, and starts the
@@ -15,6 +16,7 @@ mod app_armor;
 #[path = "../build/settings.rs"]
 mod build_settings;
 mod capabilities;
+mod cdi;
 mod cgroup;
 mod connect;
 mod devices;
@@ -34,6 +36,7 @@ mod used_images;
 
 pub use app_armor::default_app_armor_profile;
 pub use capabilities::for_container as container_capabilities;
+pub use cdi::CDI_DIRS;
 pub use cgroup::{can_limit_memory, cgroup_root};
 pub use connect::{connect, in_network_namespace};
 pub use corten_shim::{

@@ -19,7 +19,7 @@ use crate::types::{Error, Result};
 
 /// Version of the shim that this engine starts. Increment it for every container feature that an older shim would
 /// silently ignore, and list the feature in `check_features`.
-pub(crate) const VERSION: u32 = 5;
+pub(crate) const VERSION: u32 = 6;
 
 /// The supervisor of a pod.
 pub(crate) const SHIM_PROGRAM: Program = Program::detached("corten-shim");
@@ -50,6 +50,7 @@ pub(crate) fn check_features(version: u32, spec: &ContainerSpec) -> Result<()> {
         (1, "an image as a volume", any(|mount| mount.image.is_some())),
         (2, "a device", !spec.devices.is_empty()),
         (3, "an AppArmor profile", matches!(spec.app_armor, AppArmor::Profile(_))),
+        (6, "a CDI device", has_cdi_device(spec)),
     ];
     match features.into_iter().find(|(since, _, is_requested)| *is_requested && version < *since) {
         None => Ok(()),
@@ -62,6 +63,10 @@ pub(crate) fn check_features(version: u32, spec: &ContainerSpec) -> Result<()> {
             Err(Error::new("CreateContainerError", message))
         }
     }
+}
+
+pub(crate) fn has_cdi_device(spec: &ContainerSpec) -> bool {
+    spec.devices.iter().any(|device| device.cdi_name().is_some())
 }
 
 /// A connection to a shim.

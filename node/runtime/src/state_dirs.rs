@@ -216,7 +216,8 @@ mod tests {
     fn open_dirs(dir: &Path) -> StateDirs {
         let (data_dir, run_dir) = (dir.join("data"), dir.join("run"));
         let (cgroup_root, logs) = (PathBuf::from("/none"), LogLimits::default());
-        StateDirs::open(&EngineConfig { data_dir, run_dir, cgroup_root, logs, is_inner: false }).expect("created")
+        StateDirs::open(&EngineConfig { data_dir, run_dir, cgroup_root, logs, is_inner: false, cdi_dirs: Vec::new() })
+            .expect("created")
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub struct EngineConfig {
     pub logs: LogLimits,
     /// The engine's cgroups are nested under another engine's pods cgroup.
     pub is_inner: bool,
+    /// The directories of CDI files, usually [`crate::CDI_DIRS`].
+    pub cdi_dirs: Vec<PathBuf>,
 }
 
 impl EngineConfig {
@@ -36,6 +38,7 @@ impl EngineConfig {
             cgroup_root: self.cgroup_root.join(PODS).join(name),
             logs: self.logs,
             is_inner: true,
+            cdi_dirs: self.cdi_dirs.clone(),
         }
     }
 }

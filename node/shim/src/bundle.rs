@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Container;
 
+/// Supported version of the OCI runtime specification.
+pub const SPEC_VERSION: &str = "1.2.1";
 /// `argv[0]` that makes the shim binary create one process for a bundle and exit.
 pub const PROGRAM: &str = "corten-oci";
 /// File that contains a [`Process`] as JSON.
@@ -210,6 +212,27 @@ pub struct Hooks {
     pub poststop: Vec<Hook>,
 }
 
+impl Hooks {
+    /// Returns whether there are no hooks of any kind.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the hooks of the kind that has this name in the specification.
+    pub fn named(&mut self, name: &str) -> Option<&mut Vec<Hook>> {
+        match name {
+            "prestart" => Some(&mut self.prestart),
+            "createRuntime" => Some(&mut self.create_runtime),
+            "createContainer" => Some(&mut self.create_container),
+            "startContainer" => Some(&mut self.start_container),
+            "poststart" => Some(&mut self.poststart),
+            "poststop" => Some(&mut self.poststop),
+            _ => None,
+        }
+    }
+}
+
 /// An OCI hook.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hook {
@@ -304,7 +327,7 @@ impl Hook {
     }
 }
 
-/// Reads a hook's stderr to EOF. Returns `None` if the deadline passes first.
+/// Reads a hook's stderr to EOF, and keeps its last 4 KiB. Returns `None` if the deadline passes first.
 fn read_stderr(mut stream: std::process::ChildStderr, until: Option<Instant>) -> Option<String> {
     let (mut output, mut buffer) = (Vec::new(), [0; 1024]);
     loop {
@@ -320,7 +343,10 @@ fn read_stderr(mut stream: std::process::ChildStderr, until: Option<Instant>) ->
             Ok(_) | Err(_) => {}
         }
         match stream.read(&mut buffer) {
-            Ok(count @ 1..) => output.extend_from_slice(&buffer[..count]),
+            Ok(count @ 1..) => {
+                output.extend_from_slice(&buffer[..count]);
+                output.drain(..output.len().saturating_sub(4 << 10));
+            }
             Ok(_) | Err(_) => return Some(String::from_utf8_lossy(&output).into_owned()),
         }
     }

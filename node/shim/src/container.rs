@@ -3,12 +3,14 @@
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use corten_shim::{CapabilitySets, Container, Identity};
 use rustix::fs::Mode;
 
 use crate::cgroup::Cgroups;
+use crate::hooks::Lifecycle;
 use crate::pid_namespace::fork_into_namespace_of;
 use crate::seccomp::Filter;
 use crate::security::ResolvedUser;
@@ -25,11 +27,13 @@ pub(crate) struct Started {
     pub(crate) user: Option<Identity>,
     /// The shim's ends of the container's streams.
     pub(crate) streams: Streams,
+    pub(crate) hooks: Option<Lifecycle>,
 }
 
 /// Starts the container, in the PID namespace of `target_pid` if given.
 pub(crate) fn start(
     container: &Container,
+    pod_dir: &Path,
     users: Option<&UserNamespace>,
     target_pid: Option<i32>,
 ) -> Result<Started, StartFailure> {
@@ -37,6 +41,9 @@ pub(crate) fn start(
     let (streams, ends) =
         streams(container.tty, container.stdin).map_err(|error| create("cannot create stdio streams", error))?;
     let (report, report_end) = sys::pipe().map_err(|error| create("cannot create a pipe", error))?;
+    let hooks = Lifecycle::new(container, pod_dir).map_err(|error| create("cannot prepare the hooks", error))?;
+    let sockets = hooks.as_ref().map(|_| UnixStream::pair()).transpose();
+    let (to_child, to_shim) = sockets.map_err(|error| create("cannot create a socket pair", error))?.unzip();
     let mut groups = Cgroups::new(&container.cgroups);
     let forked = match target_pid {
         Some(pid) => fork_into_namespace_of(&mut groups, libc::CLONE_NEWNS, pid),
@@ -45,15 +52,31 @@ pub(crate) fn start(
     };
     match forked.map_err(|error| create("cannot create the container's namespaces", error))? {
         None => {
-            drop((report, streams));
+            drop((report, streams, to_child));
             let mut report = File::from(report_end);
-            let (reason, message) = child(container, users, &ends, &groups, &mut report);
+            let (reason, message) = child(container, users, &ends, &groups, hooks.as_ref().zip(to_shim), &mut report);
             let _ = write!(report, "{reason}\n{message}");
             sys::exit_now(127)
         }
         Some(pid) => {
-            drop((ends, report_end));
-            wait_for_exec(report, pid).map(|user| Started { pid, user, streams: streams.finish() })
+            drop((ends, report_end, to_shim));
+            if let Some((hooks, to_child)) = hooks.as_ref().zip(to_child) {
+                hooks.create_runtime(pid, to_child);
+            }
+            match wait_for_exec(report, pid) {
+                Ok(user) => {
+                    if let Some(hooks) = &hooks {
+                        hooks.poststart(pid);
+                    }
+                    Ok(Started { pid, user, streams: streams.finish(), hooks })
+                }
+                Err(failure) => {
+                    if let Some(hooks) = hooks {
+                        hooks.poststop();
+                    }
+                    Err(failure)
+                }
+            }
         }
     }
 }
@@ -104,6 +127,7 @@ fn child(
     users: Option<&UserNamespace>,
     ends: &ChildStreams,
     groups: &Cgroups,
+    hooks: Option<(&Lifecycle, UnixStream)>,
     report: &mut File,
 ) -> StartFailure {
     let _ = sys::set_non_dumpable();
@@ -121,8 +145,14 @@ fn child(
         }
         let _ = std::fs::write("/proc/self/oom_score_adj", container.oom_score_adj.to_string());
         let filter = Filter::for_container(container)?;
-        app_armor::apply_on_exec(container.app_armor.as_deref())?;
-        root::enter(container, users)?;
+        let confine = || app_armor::apply_on_exec(container.app_armor.as_deref());
+        match &hooks {
+            // The profile would also confine the hooks, so it is set after them.
+            Some((hooks, shim)) => {
+                root::enter(container, users, Some(&|| hooks.create_container(shim).and_then(|()| confine())))?
+            }
+            None => confine().and_then(|()| root::enter(container, users, None))?,
+        }
         if let Some(namespace) = node_namespace {
             let joined = sys::setns(namespace.as_fd(), libc::CLONE_NEWCGROUP);
             joined.map_err(context("cannot join the node's cgroup namespace"))?;
@@ -136,7 +166,9 @@ fn child(
         Err(message) => ("CreateContainerError".to_owned(), message),
         Ok(filter) => {
             let (args, tty) = (&container.args[..], container.tty);
-            Program { container, users, filter, args, tty, is_init: true, gate: None }.run(report)
+            let hooks = hooks.map(|(hooks, _)| hooks);
+            let gate = |_: &mut File| hooks.map_or(Ok(()), Lifecycle::start_container);
+            Program { container, users, filter, args, tty, is_init: true, gate: Some(&gate) }.run(report)
         }
     }
 }

@@ -14,6 +14,7 @@ mod cgroup;
 mod container;
 mod exec;
 mod exec_hint;
+mod hooks;
 mod inherited;
 mod init;
 mod log;

@@ -1,9 +1,10 @@
-//! Settings of Docker containers and build steps that Kubernetes does not have. Shims before version 5 ignore them.
+//! Settings of Docker containers, build steps and CDI devices. Shims before version 5 ignore them.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bundle::{FileSystem, Hooks};
 use crate::{Limit, LogLimits, User};
 
 /// Additional settings of a pod sandbox.
@@ -58,6 +59,13 @@ pub struct ContainerOptions {
     pub always_seccomp: bool,
     /// Adds no default variable to the environment other than `HOME`.
     pub exact_environment: bool,
+    /// Mounts with the options of the OCI runtime specification. With any of these, all mounts are ordered parents
+    /// first. Since version 6.
+    pub file_systems: Vec<FileSystem>,
+    /// OCI hooks. Since version 6.
+    pub hooks: Hooks,
+    /// The engine's PID. Hooks that belong on the host run in its namespaces.
+    pub engine_pid: i32,
     /// Log rotation limits, in place of the engine's.
     #[serde(skip)]
     pub log_limits: Option<LogLimits>,

@@ -11,6 +11,7 @@ use corten_shim::{Container, ContainerState, ExecOptions, Exit, Pod, PodConfig, 
 use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::container::{self, Started};
+use crate::hooks::Lifecycle;
 use crate::log::Log;
 use crate::stdio::Streams;
 use crate::tap::Tap;
@@ -31,6 +32,8 @@ struct ContainerEntry {
     outputs: [Option<OwnedFd>; 2],
     /// Attached connections, which are notified of the exit.
     attached: Vec<u64>,
+    /// The hooks, until the container has exited.
+    hooks: Option<Lifecycle>,
 }
 
 /// A running exec process.
@@ -286,12 +289,12 @@ impl Server {
             Ok(pid) => pid.or(spec.options.pid_namespace_of).or(self.pause),
             Err(target) => return not_running(target),
         };
-        match container::start(&spec, self.users.as_ref(), target_pid) {
+        match container::start(&spec, &self.config.dir, self.users.as_ref(), target_pid) {
             Err((reason, message)) => {
                 log.finish(0, sys::now());
                 Reply::Failed { reason, message }
             }
-            Ok(Started { pid, user, streams: Streams { stdin, stdout, stderr, terminal } }) => {
+            Ok(Started { pid, user, hooks, streams: Streams { stdin, stdout, stderr, terminal } }) => {
                 let state = ContainerState {
                     id: spec.id.clone(),
                     name: spec.name.clone(),
@@ -316,6 +319,7 @@ impl Server {
                     terminal,
                     outputs,
                     attached: Vec::new(),
+                    hooks,
                 });
                 Reply::Started(state)
             }
@@ -470,6 +474,9 @@ impl Server {
             if entry.spec.host_pid || has_joined || self.pause.is_some() {
                 // Without a private PID namespace, the kernel does not kill the container's remaining processes.
                 cgroup::kill_all(&entry.spec.cgroups);
+            }
+            if let Some(hooks) = entry.hooks.take() {
+                hooks.poststop();
             }
             entry.state.pid = None;
             entry.state.exit = Some(exit.clone());

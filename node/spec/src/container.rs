@@ -116,12 +116,27 @@ impl Default for ContainerSpec {
 /// A host device exposed to a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
-    /// Device node on the host.
+    /// Device node on the host, or the name of a CDI device. A release without CDI thus fails to find the device, and
+    /// does not start the container without it.
     pub source: PathBuf,
     /// Path in the container.
     pub target: PathBuf,
     /// cgroup permissions: any of `r` (read), `w` (write) and `m` (mknod).
     pub access: String,
+}
+
+impl Device {
+    /// Returns the device of the Container Device Interface with this name, such as `vendor.com/gpu=0`.
+    #[must_use]
+    pub fn cdi(name: &str) -> Self {
+        Self { source: PathBuf::from(name), target: PathBuf::new(), access: String::new() }
+    }
+
+    /// Returns the name of a CDI device, or `None` for a device node.
+    #[must_use]
+    pub fn cdi_name(&self) -> Option<&str> {
+        self.source.to_str().filter(|_| self.target.as_os_str().is_empty() && self.source.is_relative())
+    }
 }
 
 /// A command to run in a running container.

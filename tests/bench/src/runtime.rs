@@ -48,6 +48,7 @@ pub(crate) fn runtime(runs: usize) -> Result<String> {
         cgroup_root: PathBuf::from(format!("/corten-bench-{}", std::process::id())),
         logs: LogLimits::default(),
         is_inner: false,
+        cdi_dirs: Vec::new(),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let measured = runtime.block_on(measure(dir.path(), &config, runs));

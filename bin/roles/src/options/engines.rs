@@ -29,7 +29,14 @@ pub trait Engines {
 impl Engines for Paths {
     fn engine(&self) -> EngineConfig {
         let ([data_dir, run_dir], cgroup_root) = (self.runtime_dirs(), self.cgroup_root.clone());
-        EngineConfig { data_dir, run_dir, cgroup_root, logs: LogLimits::default(), is_inner: false }
+        EngineConfig {
+            data_dir,
+            run_dir,
+            cgroup_root,
+            logs: LogLimits::default(),
+            is_inner: false,
+            cdi_dirs: corten_runtime::CDI_DIRS.map(Into::into).into(),
+        }
     }
 }
 

@@ -49,6 +49,7 @@ impl Fixture {
             cgroup_root: Path::new("/").join(dir.path().file_name().expect("a name")),
             logs: LogLimits::default(),
             is_inner: false,
+            cdi_dirs: Vec::new(),
         };
         let (store, network) = (ImageStore::open(dir.path().join("images")).expect("a store"), Arc::default());
         let engine = Engine::open(config.clone()).await.expect("an engine");

@@ -329,6 +329,7 @@ mod tests {
             cgroup_root: PathBuf::from("/corten"),
             logs: LogLimits::default(),
             is_inner: false,
+            cdi_dirs: Vec::new(),
         };
         let [inner, outer] = [config.nested("cri"), config].map(|config| Cgroups::new(Vec::new(), &config.cgroup_root));
         assert!(inner.pod("Burstable", "u").starts_with(outer.pods()));

@@ -45,14 +45,14 @@ pub(super) struct Root {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Mount {
-    pub(super) destination: PathBuf,
+pub(crate) struct Mount {
+    pub(crate) destination: PathBuf,
     #[serde(rename = "type")]
-    pub(super) kind: String,
-    pub(super) source: PathBuf,
-    pub(super) options: Vec<String>,
-    pub(super) uid_mappings: Vec<IdMap>,
-    pub(super) gid_mappings: Vec<IdMap>,
+    pub(crate) kind: String,
+    pub(crate) source: PathBuf,
+    pub(crate) options: Vec<String>,
+    pub(crate) uid_mappings: Vec<IdMap>,
+    pub(crate) gid_mappings: Vec<IdMap>,
 }
 
 /// A container process: the init process, or the input of `exec --process`.

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use corten_shim::bundle::{Hook, Kind, Process, START_SOCKET};
-pub use corten_shim::bundle::{State, Status};
+pub use corten_shim::bundle::{SPEC_VERSION, State, Status};
 use corten_spec::{Resources, Usage};
 
 use crate::cgroup::Cgroups;
@@ -35,14 +35,13 @@ use crate::devices::AllowedDevice;
 use crate::state_dirs::is_valid_id;
 use cgroup_paths::CgroupPaths;
 use config::Config;
+pub(crate) use config::Mount;
 pub use features::features;
+pub(crate) use mounts::file_system;
 use program::run;
 use record::StateDir;
 pub use signals::signal;
 pub use translate::rlimit;
-
-/// Supported version of the OCI runtime specification.
-pub const SPEC_VERSION: &str = "1.2.1";
 
 /// Errors are plain strings, and callers match on some of them.
 pub type Result<T, E = String> = std::result::Result<T, E>;

@@ -44,7 +44,7 @@ const UNSUPPORTED_OPTIONS: [&str; 6] = ["remount", "sync", "dirsync", "mand", "i
 const COPY_UP: &str = "tmpcopyup";
 
 /// Translates a mount of `config.json`.
-pub(super) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, String> {
+pub(crate) fn file_system(mount: &Mount, bundle: &Path) -> Result<FileSystem, String> {
     let has = |word: &str| mount.options.iter().any(|option| option == word);
     let is_bind = mount.kind == "bind" || has("bind") || has("rbind");
     let target = Path::new("/").join(&mount.destination);

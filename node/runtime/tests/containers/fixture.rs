@@ -43,6 +43,7 @@ impl Fixture {
             cgroup_root: root,
             logs: LogLimits::default(),
             is_inner: false,
+            cdi_dirs: vec![dir.path().join("cdi")],
         };
         let images = ImageLayers::from([(IMAGE.to_owned(), vec![layer.clone()])]);
         Some(Self { dir, config, layer, images })

@@ -4,6 +4,7 @@
 mod app_armor;
 mod basics;
 mod bundles;
+mod cdi;
 mod confinement;
 mod failures;
 mod fixture;

@@ -37,22 +37,32 @@ pub(crate) fn mount(root: &Root, scratch: &Path, users: Option<&UserNamespace>) 
     move_to(&rootfs, &layers::open_dir(&root.path)?).map_err(errno_context("cannot mount the root"))?;
     let owner = users.map_or(0, |users| users.host_id(0));
     for (found, spec) in found.into_iter().zip(&root.mounts) {
-        let detached = match found {
-            Some(detached) => detached,
-            None => create_mount(spec, &root.path, scratch, &hierarchies, users)?,
-        };
-        for change in &spec.changes {
-            sys::set_mount_attrs(detached.as_fd(), change)
-                .map_err(io_context(format!("cannot set the options of {}", spec.target.display())))?;
-        }
+        let detached = detached_mount(found, spec, &root.path, scratch, &hierarchies, users)?;
         reject_symlinks(&root.path, spec)?;
         attach(&detached, &root.path, &spec.target, owner)?;
     }
     Ok(())
 }
 
+/// Returns a detached mount with its options set: `bound`, from [`clone_bind_source`], or else a new file system.
+pub(super) fn detached_mount(
+    bound: Option<OwnedFd>,
+    spec: &FileSystem,
+    root: &Path,
+    scratch: &Path,
+    hierarchies: &[Hierarchy],
+    users: Option<&UserNamespace>,
+) -> Result<OwnedFd> {
+    let detached = bound.map_or_else(|| create_mount(spec, root, scratch, hierarchies, users), Ok)?;
+    for change in &spec.changes {
+        sys::set_mount_attrs(detached.as_fd(), change)
+            .map_err(io_context(format!("cannot set the options of {}", spec.target.display())))?;
+    }
+    Ok(detached)
+}
+
 /// Returns a detached clone of a bind mount's source, or `None` for other mount types.
-fn clone_bind_source(spec: &FileSystem, users: Option<&UserNamespace>) -> Result<Option<OwnedFd>> {
+pub(super) fn clone_bind_source(spec: &FileSystem, users: Option<&UserNamespace>) -> Result<Option<OwnedFd>> {
     if spec.kind.is_some() {
         return Ok(None);
     }

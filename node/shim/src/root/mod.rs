@@ -43,11 +43,19 @@ fn io_context(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> String 
 }
 
 /// Builds the root file system and pivots into it. Runs in the container's new mount namespace, as host root.
-pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Result<()> {
+///
+/// `hooks` is called when all mounts exist, with the host's root as `/` and the container's at its directory.
+pub(crate) fn enter(
+    container: &Container,
+    users: Option<&UserNamespace>,
+    hooks: Option<&dyn Fn() -> Result<()>>,
+) -> Result<()> {
     let options = &container.options;
     let clone =
         |spec: &Mount| source::clone_host_path(spec, users, !options.non_recursive_mounts.contains(&spec.target));
     let found = container.mounts.iter().map(clone).collect::<Result<Vec<_>>>()?;
+    let bound = options.file_systems.iter().map(|spec| bundle::clone_bind_source(spec, users));
+    let bound = bound.collect::<Result<Vec<_>>>()?;
     let shared_memory = match options.shared_memory {
         SharedMemory::Of(pid) => Some((source::shared_memory_of(pid)?, PathBuf::from("/dev/shm"))),
         SharedMemory::Private | SharedMemory::None => None,
@@ -60,10 +68,15 @@ pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Res
     let new = |spec| source::create(spec, root, users);
     let sources = found.into_iter().zip(&container.mounts).map(|(found, spec)| found.map_or_else(|| new(spec), Ok));
     let sources = sources.collect::<Result<Vec<_>>>()?;
+    let hierarchies = kernel::cgroup_hierarchies();
+    let file_systems = bound.into_iter().zip(&options.file_systems).map(|(bound, spec)| {
+        Ok((bundle::detached_mount(bound, spec, root, root, &hierarchies, users)?, spec.target.clone()))
+    });
+    let file_systems = file_systems.collect::<Result<Vec<_>>>()?;
+    let host = hooks.map(|hooks| HostRoot::keep(root).map(|host| (host, hooks))).transpose()?;
     let storage = layers::open_dir(root)?;
     overlay(container, root, users)?;
     fill::volumes(container)?;
-    let hierarchies = kernel::cgroup_hierarchies();
     // Host ID of container root, which owns everything created here.
     let owner = users.map_or(0, |users| users.host_id(0));
     let devices = if container.privileged { devices::host_devices() } else { devices::defaults() };
@@ -74,7 +87,8 @@ pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Res
     for tmpfs in &options.tmpfs {
         mounts.push((source::tmpfs_with_options(tmpfs)?, tmpfs.target.clone()));
     }
-    if !container.image_volumes.is_empty() || !options.tmpfs.is_empty() {
+    mounts.extend(file_systems);
+    if !container.image_volumes.is_empty() || !options.tmpfs.is_empty() || !options.file_systems.is_empty() {
         // Parents first, so that no mount hides another.
         mounts.sort_by_key(|(_, target)| normalize(target).components().count());
     }
@@ -88,12 +102,40 @@ pub(crate) fn enter(container: &Container, users: Option<&UserNamespace>) -> Res
     for (source, target) in &mounts {
         attach(source, Path::new("/"), target, owner)?;
     }
+    if let Some((host, hooks)) = host {
+        host.visit(hooks)?;
+    }
     if !container.read_only_root {
         return Ok(());
     }
     // A missing working directory cannot be created later. A failure is reported when the process enters it.
     let _ = mount_point::in_container(&container.cwd, true, owner);
     make_root_read_only()
+}
+
+/// A detached copy of the host's mounts, which no path in the container can reach.
+struct HostRoot {
+    tree: OwnedFd,
+    /// The container's directory without symlinks, which would be resolved in the image.
+    dir: PathBuf,
+}
+
+impl HostRoot {
+    fn keep(dir: &Path) -> Result<Self> {
+        let tree = clone_tree(Path::new("/")).map_err(errno_context("cannot keep the host's root for the hooks"))?;
+        Ok(Self { tree, dir: dir.canonicalize().map_err(io_context(format!("cannot resolve {}", dir.display())))? })
+    }
+
+    /// Calls `work` in the host's root, and then returns to the container's and detaches the host's.
+    fn visit(self, work: &dyn Fn() -> Result<()>) -> Result<()> {
+        move_to(&self.tree, &open_root()?)
+            .and_then(|()| rustix::process::fchdir(&self.tree))
+            .and_then(|()| rustix::process::pivot_root(".", self.dir.strip_prefix("/").unwrap_or(&self.dir)))
+            .map_err(errno_context("cannot return to the host's root for the hooks"))?;
+        drop(self.tree);
+        work()?;
+        change_root(&self.dir)
+    }
 }
 
 /// Pivots to the mount at `root` and detaches the old root.

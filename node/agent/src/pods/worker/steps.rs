@@ -16,6 +16,7 @@ use super::shared_network::SharedNetwork;
 use super::{HookKind, Message, Worker};
 use crate::api_pod::container_named;
 use crate::container::{self, container_spec, pod_spec};
+use crate::devices::RunOptions;
 use crate::env::config_error;
 use crate::ports::{ContainerState, Exit, PortError};
 use crate::volumes::VolumeError;
@@ -257,7 +258,7 @@ impl Worker {
                 let target = self.target_of(&container.name)?;
                 self.reconcile_logs().await;
                 let log_dir = self.logs().0;
-                let device_options = self.shared.devices.run_options(&self.uid, &container.name).await;
+                let device_options = self.device_options(container).await;
                 let start = container::StartParams {
                     pod: &self.pod,
                     container,
@@ -292,6 +293,17 @@ impl Worker {
             self.start_hook(container, HookKind::PostStart, handler);
         }
         Ok(())
+    }
+
+    /// Returns the run options of a container's devices, or an error if it would start without them.
+    async fn device_options(&self, container: &Container) -> Result<RunOptions, String> {
+        let options = self.shared.devices.run_options(&self.uid, &container.name).await?;
+        // A privileged container has all of the host's devices.
+        let is_privileged = container.security_context.as_ref().is_some_and(|it| it.privileged == Some(true));
+        if !is_privileged && !self.shared.config.runtime.has_handler("nvidia") {
+            options.require_standard_runtime()?;
+        }
+        Ok(options)
     }
 
     /// Returns the ID of an ephemeral container's target container.

@@ -200,6 +200,7 @@ pub(super) fn container(
         config.envs.iter().map(|variable| (variable.key.clone(), variable.value.clone())).collect();
     let capabilities = security.capabilities.clone().unwrap_or_default();
     let namespaces = security.namespace_options.clone().unwrap_or_default();
+    let cdi_devices = config.cdi_devices.iter().map(|device| ports::Device::cdi(&device.name));
     Ok(ContainerSpec {
         id: record.id.clone(),
         pod_uid: pod.id.clone(),
@@ -211,7 +212,7 @@ pub(super) fn container(
         cwd: image.resolve_working_dir(&config.working_dir),
         mounts: mounts(&config.mounts, dir),
         image_volumes: image.volumes.clone(),
-        devices: config.devices.iter().map(device).collect(),
+        devices: config.devices.iter().map(device).chain(cdi_devices).collect(),
         user: user(&security, image)?,
         cap_add: capabilities.add_capabilities,
         cap_drop: capabilities.drop_capabilities,
