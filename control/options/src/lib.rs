@@ -7,6 +7,7 @@ mod overlay;
 mod reconcile;
 mod routes;
 mod state;
+mod versions;
 
 use std::sync::Arc;
 

@@ -101,6 +101,7 @@ impl ClusterOptions {
         }
         let version = cluster_version::of(&self.cx.store.snapshot());
         cluster::validate(old, new, ranges, &addresses, &config.paths().run_dir, self.components.check_change)
+            .and_then(|()| crate::versions::check_change(old, new, version))
             .and_then(|()| crate::overlay::check_change(old, new, &nodes))
             .and_then(|()| crate::dual_stack::check_change(old.complete(ranges), new.complete(ranges), version, &nodes))
             .map_err(|error| Status::failure(422, "Invalid", format!("{error:#}")))

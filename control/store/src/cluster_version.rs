@@ -23,8 +23,12 @@ pub const HISTORY_COPIES: u32 = 3;
 pub const DUAL_STACK: u32 = 3;
 /// Volumes can be images.
 pub const VOLUME_IMAGES: u32 = 3;
+/// Servers know the options that extend cluster DNS.
+pub const DNS_RULES: u32 = 4;
+/// The provisioners leave a claim alone while it waits for an import.
+pub const AWAIT_IMPORT: u32 = 4;
 /// The highest version that this release supports.
-pub const SUPPORTED: u32 = IMAGE_COPIES;
+pub const SUPPORTED: u32 = 4;
 
 /// The key that holds the version.
 pub const KEY: &str = "/registry/corten/version";

@@ -418,6 +418,17 @@ async fn the_image_of_a_deleted_claim_counts_while_it_has_snapshots() {
 }
 
 #[tokio::test]
+async fn a_claim_can_wait_for_an_import_only_if_every_server_knows_how() {
+    let api = cluster().await;
+    let mut waiting = claim("a", "1Gi");
+    waiting["metadata"]["annotations"] = json!({"corten.dev/await-import": "true"});
+    assert_rejected(&api, CLAIMS, &waiting, &expect![[r#"403 persistentvolumeclaims "a" is forbidden: the annotation corten.dev/await-import needs the upgrade of all servers to be finalized"#]]).await;
+    let (_, raise) = cluster_version::raise(&api.store.snapshot(), cluster_version::AWAIT_IMPORT);
+    api.store.transact(Txn { compare: Vec::new(), then: vec![raise] }).await.unwrap();
+    create(&api, CLAIMS, &waiting).await;
+}
+
+#[tokio::test]
 async fn pvcs_get_default_class_and_expand_only_if_allowed() {
     let api = cluster().await;
     let class = |name: &str, expandable: bool| {
