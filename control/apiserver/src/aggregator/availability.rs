@@ -53,7 +53,7 @@ pub(super) async fn run(storage: Arc<Storage>, remote: Arc<Remote>) {
                 unresolved(service, why)
             }
         };
-        remote.observed.lock().condition = Some(condition.clone());
+        remote.observed.lock().record(condition.clone());
         let reported = report(&storage, &remote, &condition).await;
         if let Err(status) = &reported {
             tracing::debug!(name = remote.name(), error = status.message, "cannot update the status of an APIService");

@@ -9,6 +9,7 @@
 
 mod availability;
 mod headers;
+pub(crate) mod metrics;
 mod remote;
 mod resources;
 

@@ -1,5 +1,6 @@
 //! A remote APIService, and what this server knows about its backend.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_api::status::Status;
@@ -69,12 +70,23 @@ pub(crate) struct Backend {
 pub(crate) struct Observed {
     /// `None` before the first probe.
     pub(super) condition: Option<Condition>,
+    /// The number of changes from available to unavailable, by reason.
+    pub(super) outages: BTreeMap<&'static str, u64>,
     /// The resources in the format of aggregated discovery, as last read.
     pub(crate) resources: Arc<Vec<Value>>,
     /// Whether the last probe read `resources`.
     pub(crate) is_current: bool,
     /// The URL of the backend's OpenAPI v3 document, if it has one.
     pub(crate) openapi_url: Option<String>,
+}
+
+impl Observed {
+    pub(super) fn record(&mut self, condition: Condition) {
+        if !condition.is_available() && self.condition.as_ref().is_some_and(Condition::is_available) {
+            *self.outages.entry(condition.reason).or_default() += 1;
+        }
+        self.condition = Some(condition);
+    }
 }
 
 /// An extension API server.

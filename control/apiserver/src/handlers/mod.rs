@@ -159,6 +159,7 @@ impl Handlers {
                 let mut out = Exposition::default();
                 crate::metrics::collect::collect(&mut out, &self.metrics, self.pipeline.storage());
                 crate::flow_control::metrics::collect(&mut out, &self.flows);
+                crate::aggregator::metrics::collect(&mut out, &services);
                 self.audit.get().inspect(|log| log.collect(&mut out));
                 self.pipeline.admission().collect_metrics(&mut out);
                 self.authenticator.expirations.collect(&mut out);

@@ -213,6 +213,27 @@ async fn the_available_condition_follows_the_service() {
 }
 
 #[tokio::test]
+async fn an_outage_shows_in_the_metrics() {
+    let name = "v1.wardle.example";
+    let api = cluster(&[name]).await;
+    let series = async || {
+        let (_, text) = api.get("/metrics").await;
+        text.as_str().unwrap().lines().filter(|line| line.starts_with("aggregator_")).collect::<Vec<_>>().join("\n")
+    };
+    expect![[r#"aggregator_unavailable_apiservice{name="v1.wardle.example"} 0"#]].assert_eq(&series().await);
+
+    // The second failure continues the same outage.
+    api.delete(&format!("{SLICES}/backend")).await;
+    condition(&api, name, "EndpointsNotFound").await;
+    api.delete(&format!("{SERVICES}/backend")).await;
+    condition(&api, name, "ServiceNotFound").await;
+    expect![[r#"
+        aggregator_unavailable_apiservice{name="v1.wardle.example"} 1
+        aggregator_unavailable_apiservice_total{name="v1.wardle.example",reason="EndpointsNotFound"} 1"#]]
+    .assert_eq(&series().await);
+}
+
+#[tokio::test]
 async fn a_hanging_backend_is_named_and_blocks_nothing_else() {
     let api = cluster(&["v1.wardle.example"]).await;
     create(&api, API_SERVICES, &api_service("v1.hang.example", api.pki.ca_pem())).await;
