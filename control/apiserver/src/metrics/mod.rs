@@ -85,6 +85,7 @@ impl Labels {
             resource: Resource::new(names),
             subresource,
             scope: match (&target.name, &target.namespace) {
+                _ if verb == "create" => "resource",
                 (Some(_), _) => "resource",
                 (None, Some(_)) => "namespace",
                 (None, None) => "cluster",

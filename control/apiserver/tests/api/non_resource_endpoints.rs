@@ -128,7 +128,7 @@ async fn request_metrics_are_labeled_by_verb_code_and_scope() {
     };
     let resource = "resource=\"configmaps\"";
     let total = "apiserver_request_total{";
-    assert_eq!(line(total, &[resource, "verb=\"POST\"", "code=\"201\"", "scope=\"namespace\""]), "1");
+    assert_eq!(line(total, &[resource, "verb=\"POST\"", "code=\"201\"", "scope=\"resource\""]), "1");
     assert_eq!(line(total, &[resource, "verb=\"GET\"", "code=\"200\"", "scope=\"resource\""]), "1");
     assert_eq!(line(total, &[resource, "verb=\"GET\"", "code=\"404\""]), "1");
     assert_eq!(line("apiserver_longrunning_requests{", &[resource, "verb=\"WATCH\""]), "1");
