@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use corten_api::api::core::v1::{Namespace, NamespaceCondition, Pod};
 use corten_api::meta::Time;
+use corten_api::well_known::COMPOSE_PROJECT_LABEL;
 use corten_base::Timestamp;
 use corten_client::{Client, Informer, Key, Next};
 use futures::future::join_all;
@@ -20,6 +21,9 @@ use serde_json::{Value, json};
 use crate::context::{Context, Error, ignore_not_found};
 use crate::discovery::{self, Resource};
 
+/// Time for which the content outlives the request to delete its namespace, as upstream. Manifests list the namespace
+/// first, and `kubectl delete -f` fails if the objects that follow are gone already.
+const START_DELAY: Duration = Duration::from_secs(5);
 /// Requeue delay while a namespace has remaining content, such as objects with finalizers.
 const REQUEUE_DELAY: Duration = Duration::from_secs(2);
 /// Bounds for the delay after a failure, which otherwise equals the time since the deletion began.
@@ -81,8 +85,13 @@ async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<
     let Some(namespace) = namespaces.by_key(&key) else { return Ok(Next::Wait) };
     let has_finalizer =
         namespace.spec.iter().flat_map(|spec| spec.finalizers.iter().flatten()).any(|finalizer| finalizer == FINALIZER);
-    if namespace.metadata.deletion_timestamp.is_none() || !has_finalizer {
+    if !has_finalizer {
         return Ok(Next::Wait);
+    }
+    match time_until_start(&namespace, cx.config.clock.now()) {
+        None => return Ok(Next::Wait),
+        Some(delay) if !delay.is_zero() => return Ok(Next::RequeueAfter(delay)),
+        Some(_) => {}
     }
     let (collections, undiscovered) = discover(&cx.client, &key.name).await?;
     let result = DeletionResult { undiscovered, ..delete_content(&cx.client, &collections).await };
@@ -114,6 +123,17 @@ async fn sync(cx: Context, namespaces: Informer<Namespace>, key: Key) -> Result<
     let path = format!("/api/v1/namespaces/{}/finalize", key.name);
     request(&cx.client, http::Method::PUT, &path, body.to_string().into_bytes()).await?;
     Ok(Next::Wait)
+}
+
+/// Returns the time until the namespace's content may be deleted, or `None` if the namespace is not terminating.
+fn time_until_start(namespace: &Namespace, now: Timestamp) -> Option<Duration> {
+    let requested = namespace.metadata.deletion_timestamp.as_ref()?.0;
+    // `compose down` deletes its namespace last, and then waits for it.
+    if namespace.labels().contains_key(COMPOSE_PROJECT_LABEL) {
+        return Some(Duration::ZERO);
+    }
+    // The absolute difference bounds the wait if the clock has been set back.
+    Some(START_DELAY.saturating_sub(now.duration_since(requested).unsigned_abs()))
 }
 
 impl DeletionResult {
@@ -345,6 +365,19 @@ mod tests {
             (failure.status.as_str(), reason, message),
             ("True", Some("ContentDeletionFailed"), Some("cannot delete configmaps: not these"))
         );
+    }
+
+    #[test]
+    fn deletion_starts_after_a_delay_except_for_a_compose_project() {
+        let at = |second| Timestamp::from_second(second).expect("a time");
+        let mut namespace = Namespace::default();
+        assert_eq!(time_until_start(&namespace, at(100)), None);
+        namespace.metadata.deletion_timestamp = Some(Time(at(100)));
+        for (now, remaining) in [(100, 5), (103, 2), (105, 0), (900, 0), (0, 0)] {
+            assert_eq!(time_until_start(&namespace, at(now)), Some(Duration::from_secs(remaining)), "at {now}");
+        }
+        namespace.labels_mut().insert(COMPOSE_PROJECT_LABEL.to_owned(), "shop".to_owned());
+        assert_eq!(time_until_start(&namespace, at(100)), Some(Duration::ZERO));
     }
 
     #[test]

@@ -292,7 +292,7 @@ async fn namespace_deletion_covers_custom_resources_and_waits_for_discovery() ->
     fixture.create(widgets, "a", None).await?;
 
     fixture.delete(namespace).await?;
-    fixture.wait_until_gone(&format!("{widgets}/a"), SECOND).await?;
+    fixture.wait_until_gone(&format!("{widgets}/a"), 6 * SECOND).await?;
     sleep(30 * SECOND).await;
     let condition = &fixture.get(namespace).await?["status"]["conditions"][0];
     let found = ["type", "status", "reason"].map(|field| condition[field].as_str().unwrap_or_default());

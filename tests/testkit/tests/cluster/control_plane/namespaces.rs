@@ -42,6 +42,22 @@ async fn namespace_gets_default_objects_and_is_deleted_with_its_contents() -> Re
 }
 
 #[tokio::test(start_paused = true)]
+async fn objects_of_a_manifest_can_be_deleted_after_their_namespace() -> Result<()> {
+    let cluster = Cluster::in_process(0).await?;
+    let namespaces: Api<Namespace> = Api::all(cluster.client());
+    let object = serde_json::from_value(json!({"metadata": {"name": "demo"}}))?;
+    namespaces.create(&Default::default(), &object).await?;
+    cluster.create::<ConfigMap>("demo", json!({"metadata": {"name": "settings"}})).await?;
+
+    namespaces.delete("demo", &Default::default()).await?;
+    cluster.advance(std::time::Duration::from_secs(3)).await;
+    cluster.api::<ConfigMap>("demo").delete("settings", &Default::default()).await?;
+    cluster.advance(std::time::Duration::from_secs(3)).await;
+    ensure!(namespaces.get_opt("demo").await?.is_none());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn pods_are_deleted_before_other_namespace_contents() -> Result<()> {
     let cluster = Cluster::in_process(0).await?;
     let namespaces: Api<Namespace> = Api::all(cluster.client());
