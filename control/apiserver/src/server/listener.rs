@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use corten_base::{ConnectionLimiter, ConnectionSlot, LingeringBody};
 use futures::future::{BoxFuture, FutureExt};
-use http::HeaderValue;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, VARY};
+use http::{HeaderValue, Method};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -19,7 +19,7 @@ use super::Server;
 use super::coalescing::Coalescing;
 use crate::authn::Peer;
 use crate::http::chunked::Gzip;
-use crate::http::response::Response;
+use crate::http::response::{Body, Response};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum body size for gzip compression, as upstream.
@@ -66,10 +66,10 @@ impl Server {
                 if let Some(certificate) = certificate {
                     request.extensions_mut().insert(certificate);
                 }
-                let unread = request.body_mut().unread();
+                let (is_head, unread) = (request.method() == Method::HEAD, request.body_mut().unread());
                 let response = server.respond(&peer, &visit, request).await;
                 unread.discard_briefly().await;
-                Ok::<_, Infallible>(response)
+                Ok::<_, Infallible>(if is_head { without_body(response) } else { response })
             }
             .boxed()
         });
@@ -89,6 +89,14 @@ impl Server {
             }
         }
     }
+}
+
+/// Prepares the response to a HEAD request. hyper omits its body only over HTTP/1.1, and HTTP/2 clients reject one.
+fn without_body(mut response: Response) -> Response {
+    if let Some(length @ 1..) = response.body().size_hint().exact() {
+        response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(length));
+    }
+    response.map(|_| Body::default())
 }
 
 /// Compresses a large response of known size. Streams such as watches are not compressed.

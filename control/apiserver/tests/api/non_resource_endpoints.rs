@@ -3,6 +3,7 @@
 use corten_apiserver::Identity;
 use http::{Request, header};
 use http_body_util::{BodyExt, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 
 use crate::common::Api;
@@ -88,6 +89,22 @@ async fn openapi_documents_have_immutable_hashed_urls() {
     let exec = &v2["paths"]["/api/v1/namespaces/{namespace}/pods/{name}/exec"]["post"];
     assert_eq!(exec["operationId"], "connectCoreV1PostNamespacedPodExec");
     assert!(v2["paths"]["/api/v1/watch/namespaces/{namespace}/pods/{name}"]["get"].is_object());
+}
+
+/// cert-manager and other clients send this request to find out whether the server has flow control.
+#[tokio::test]
+async fn response_to_head_has_no_body_over_http2() {
+    let api = Api::new().await;
+    let server = api.listen().await;
+    let stream = TokioIo::new(server.connect(Some(&api.pki.admin())).await);
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.expect("HTTP/2");
+    tokio::spawn(connection);
+    let request = Request::head("https://localhost/livez/ping").body(String::new()).expect("a request");
+    let response = sender.send_request(request).await.expect("a response");
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.headers()[header::CONTENT_LENGTH], "2");
+    assert!(response.collect().await.expect("a complete response").to_bytes().is_empty());
 }
 
 #[tokio::test]

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use corten_routes::{Action, CHALLENGE_PATH, Settings, Template, path};
-use http::header::{CONNECTION, ORIGIN, SET_COOKIE};
+use http::header::{CONNECTION, CONTENT_LENGTH, ORIGIN, SET_COOKIE};
 use http::request::Parts;
-use http::{HeaderValue, StatusCode, Version};
+use http::{HeaderValue, Method, StatusCode, Version};
 use http_body::Body;
 use hyper::body::Incoming;
 
-use super::body::{ClientBody, ResponseBody};
+use super::body::{ClientBody, Content, ResponseBody};
 use super::connection::Connection;
 use super::exchange::Exchange;
 use super::response::{Failure, Response, redirect, text};
@@ -52,6 +52,13 @@ pub(super) async fn handle(
     }
     if closes && exchange.version != Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    // hyper omits the body of a response to HEAD only over HTTP/1.1, and HTTP/2 clients reject one.
+    if exchange.method == Method::HEAD
+        && let Content::Local(data) = response.body_mut()
+        && let Some(data) = data.take()
+    {
+        response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(data.len()));
     }
     exchange.status = response.status().as_u16();
     if response.status().is_redirection() && exchange.error.is_none() {

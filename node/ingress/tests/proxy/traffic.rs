@@ -152,6 +152,19 @@ async fn certificates_are_reloaded_and_http2_carries_trailers() {
 }
 
 #[tokio::test]
+async fn error_response_to_head_has_no_body_over_http2() {
+    let proxy = Fixture::start(&[open_rule()]).await;
+    let stream = TokioIo::new(TcpStream::connect(proxy.http).await.unwrap());
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::head("http://b.test/").body(Full::<Bytes>::default()).unwrap();
+    let response = sender.send_request(request).await.unwrap();
+    assert_eq!(response.status(), 404);
+    assert_ne!(response.headers()["content-length"], "0");
+    assert!(response.collect().await.unwrap().to_bytes().is_empty());
+}
+
+#[tokio::test]
 async fn draining_waits_for_requests_and_websockets() {
     let proxy = Fixture::start(&[open_rule()]).await;
     let slow = proxy.open("GET /slow HTTP/1.1\nHost: a.test\n\n").await;
