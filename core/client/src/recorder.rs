@@ -29,8 +29,8 @@ const CACHE_CAPACITY: usize = 3500;
 /// Number of names tried when an event name is already taken.
 const NAME_ATTEMPTS: i64 = 16;
 
-/// Burst size and refill interval of the per-object rate limit, as in client-go. Repeated failures must not flood the
-/// store.
+/// Burst size and refill interval of the rate limit for each object and event type, as in client-go. Repeated failures
+/// must not flood the store.
 const BURST: u32 = 25;
 const REFILL_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -109,7 +109,7 @@ type Recorded = (i64, i32);
 struct History {
     /// By the hash of the content.
     recorded: HashMap<u64, Recorded>,
-    /// By the hash of the object's UID.
+    /// By the hash of the object's UID and the event's type.
     buckets: HashMap<u64, TokenBucket>,
     last_stamp: i64,
 }
@@ -120,15 +120,12 @@ impl History {
         if self.recorded.len() >= CACHE_CAPACITY {
             self.recorded.clear();
         }
-        if self.buckets.len() >= CACHE_CAPACITY {
-            self.buckets.clear();
-        }
         let mut writes = Vec::new();
         for pending in batch {
-            let (object, now) = (&pending.object, pending.at.0);
-            if !self.buckets.entry(hash(&object.uid)).or_insert_with(|| TokenBucket::full(now)).take(now) {
+            if !self.take_token(pending) {
                 continue;
             }
+            let object = &pending.object;
             // Event names contain a timestamp, which must be unique.
             self.last_stamp = i64::try_from(pending.clock.now().as_nanosecond()).unwrap_or(0).max(self.last_stamp + 1);
             let identity = hash((&object.uid, &object.field_path, pending.kind, &pending.reason, &pending.message));
@@ -142,13 +139,23 @@ impl History {
             }
         }
     }
+
+    /// Returns whether the rate limit allows an event. Warnings have their own limit, because a pod with eight
+    /// containers uses up that of normal events just by starting.
+    fn take_token(&mut self, pending: &PendingEvent) -> bool {
+        if self.buckets.len() >= CACHE_CAPACITY {
+            self.buckets.clear();
+        }
+        let (key, now) = (hash((&pending.object.uid, pending.kind)), pending.at.0);
+        self.buckets.entry(key).or_insert_with(|| TokenBucket::full(now)).take(now)
+    }
 }
 
 fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
-/// Per-object event rate limiter.
+/// The rate limiter for an object's events of one type.
 struct TokenBucket {
     tokens: u32,
     /// Start of the current refill interval.
@@ -285,6 +292,24 @@ mod tests {
         assert_eq!((batch.len(), next.object.uid.as_deref()), (3, Some("1")));
         let (batch, next) = take_batch(next, &mut receiver);
         assert_eq!((batch.len(), next.is_none(), receiver.len()), (BATCH_SIZE, true, 8));
+    }
+
+    #[test]
+    fn normal_events_do_not_use_up_the_limit_of_warnings() {
+        let (sender, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let (recorder, clock) = (Recorder { sender }, Clock::system());
+        let pod = || ObjectReference { uid: Some("pod".to_owned()), ..ObjectReference::default() };
+        let mut history = History::default();
+        let mut allowed =
+            || std::iter::from_fn(|| receiver.try_recv().ok()).filter(|event| history.take_token(event)).count();
+        for _ in 0..40 {
+            recorder.normal(&clock, pod(), "Started", "");
+        }
+        assert_eq!(allowed(), 25);
+        for _ in 0..40 {
+            recorder.warning(&clock, pod(), "Unhealthy", "");
+        }
+        assert_eq!(allowed(), 25);
     }
 
     #[test]
