@@ -11,7 +11,9 @@ use serde::Deserialize;
 use serde_json::Result;
 
 use super::LabelMap;
-use super::kinds::{Binding, Body, Ingress, Node, Parts, PodMetrics, Role, RouteSpec, RouteStatus, Service};
+use super::kinds::{
+    Binding, Body, Ingress, Node, Parts, PodMetrics, Role, RouteSpec, RouteStatus, Service, VolumeSnapshotStatus,
+};
 use super::workloads::Workload;
 use crate::optional::OrEmpty;
 
@@ -92,6 +94,7 @@ pub(super) fn decode(kind: (&str, &str), json: &Json<'_>, is_targeted: bool) -> 
         ("gateway.networking.k8s.io", "HTTPRoute" | "GRPCRoute" | "TLSRoute") => {
             Box::new(Parts::<RouteSpec, RouteStatus> { spec: part(json.spec)?, status: part(json.status)? })
         }
+        ("snapshot.storage.k8s.io", "VolumeSnapshot") => Box::new(part::<VolumeSnapshotStatus>(json.status)?),
         _ => {
             // These kinds have their fields at the top level.
             length = whole.len().saturating_sub(json.annotations.len());

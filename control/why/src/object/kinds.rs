@@ -50,6 +50,7 @@ accessors! {
     as_service: Service,
     as_slice: EndpointSlice,
     as_volume: Parts<core::PersistentVolumeSpec, core::PersistentVolumeStatus>,
+    as_volume_snapshot: VolumeSnapshotStatus,
     as_workload: Workload,
 }
 
@@ -211,6 +212,19 @@ pub(crate) struct RouteStatus {
 pub(crate) struct ParentStatus {
     pub(crate) parent_ref: RouteReference,
     pub(crate) conditions: Option<Vec<Condition>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct VolumeSnapshotStatus {
+    pub(crate) bound_volume_snapshot_content_name: Option<String>,
+    pub(crate) ready_to_use: Option<bool>,
+    pub(crate) error: Option<VolumeSnapshotError>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct VolumeSnapshotError {
+    pub(crate) message: Option<String>,
 }
 
 #[derive(Default, Deserialize)]

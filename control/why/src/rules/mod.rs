@@ -37,6 +37,7 @@ mod text;
 mod unexplained;
 mod variables;
 mod volume_binding;
+mod volume_snapshots;
 mod workloads;
 
 use std::cell::{Cell, RefCell};
@@ -186,6 +187,7 @@ impl<'a> Context<'a> {
             (gateways::GROUP, "HTTPRoute" | "GRPCRoute" | "TLSRoute") => gateways::route(self, object),
             CLAIM => storage::claim(self, object),
             VOLUME => storage::volume(object),
+            ("snapshot.storage.k8s.io", "VolumeSnapshot") => volume_snapshots::examine(self, object),
             NODE => nodes::examine(self, object),
             AUTOSCALER => autoscalers::examine(self, object),
             ("policy", "PodDisruptionBudget") => budgets::examine(self, object),

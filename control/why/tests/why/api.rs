@@ -11,7 +11,8 @@ const KINDS: &str = "/Pod/pods /Node/nodes /Namespace/namespaces /Service/servic
     apps/ReplicaSet/replicasets apps/StatefulSet/statefulsets batch/Job/jobs batch/CronJob/cronjobs \
     networking.k8s.io/NetworkPolicy/networkpolicies networking.k8s.io/Ingress/ingresses example.com/Widget/widgets \
     rbac.authorization.k8s.io/RoleBinding/rolebindings rbac.authorization.k8s.io/Role/roles \
-    autoscaling/HorizontalPodAutoscaler/horizontalpodautoscalers";
+    autoscaling/HorizontalPodAutoscaler/horizontalpodautoscalers \
+    snapshot.storage.k8s.io/VolumeSnapshot/volumesnapshots";
 
 fn now() -> Timestamp {
     Timestamp::from_second(1_800_000_000).expect("a time")

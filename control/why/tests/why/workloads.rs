@@ -56,6 +56,22 @@ async fn finished_and_displaced_pods_are_not_failures() {
 }
 
 #[tokio::test]
+async fn a_volume_snapshot_is_healthy_only_when_it_is_ready() {
+    let bound = "boundVolumeSnapshotContentName: c, readyToUse: false";
+    for (seconds, status, expected) in [
+        (3600, "{boundVolumeSnapshotContentName: c, readyToUse: true}".to_owned(), "Healthy"),
+        (5, "null".to_owned(), "Progressing"),
+        (60, "null".to_owned(), "NotProgressing?"),
+        (60, format!("{{{bound}}}"), "Progressing"),
+        (3600, format!("{{{bound}}}"), "NotProgressing?"),
+        (60, format!("{{{bound}, error: {{message: the pool is full}}}}"), "ConditionFailed?"),
+    ] {
+        let snapshot = format!("VolumeSnapshot s metadata: {{creationTimestamp: ${seconds}}}, status: {status}");
+        check(&[snapshot], expected).await;
+    }
+}
+
+#[tokio::test]
 async fn custom_resources_may_have_any_status_and_owners() {
     let unready = |seconds: u32| {
         format!("Widget w status: {{conditions: [{{type: Ready, status: 'False', lastTransitionTime: ${seconds}}}]}}")
