@@ -55,6 +55,14 @@ pub(crate) fn container(
     if spec.user.strict && !features.strict_groups {
         return Err(create_error("the container runtime does not support supplementalGroupsPolicy Strict".to_owned()));
     }
+    let cdi_devices = spec.devices.iter().filter_map(ports::Device::cdi_name);
+    let cdi_devices: Vec<_> = cdi_devices.map(|name| corten_grpc::cri::CdiDevice { name: name.to_owned() }).collect();
+    if let Some(device) = cdi_devices.first().filter(|_| !features.cdi) {
+        return Err(create_error(format!(
+            "the container runtime would ignore the CDI device {}: set enable_cdi in containerd 1.7 or later, and restart it and corten",
+            device.name
+        )));
+    }
     let log_path = spec.log_path.strip_prefix(&pod.log_directory);
     let log_path = log_path
         .map_err(|_| create_error(format!("log path {:?} is outside the sandbox's log directory", spec.log_path)))?;
@@ -70,12 +78,7 @@ pub(crate) fn container(
         envs: spec.env.iter().map(|variable| key_value(variable)).collect(),
         mounts: spec.mounts.iter().map(|spec_mount| mount(spec_mount, features)).collect::<Result<_, _>>()?,
         devices: spec.devices.iter().filter(|it| it.cdi_name().is_none()).map(device).collect(),
-        cdi_devices: spec
-            .devices
-            .iter()
-            .filter_map(ports::Device::cdi_name)
-            .map(|name| corten_grpc::cri::CdiDevice { name: name.to_owned() })
-            .collect(),
+        cdi_devices,
         labels: container_labels,
         annotations: labels([(IMAGE, &spec.image), (STREAMS, &streams.collect::<Vec<_>>().join(" "))]),
         log_path: log_path.to_string_lossy().into_owned(),
@@ -251,7 +254,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    const ALL: Features = Features { strict_groups: true, recursive_read_only: true };
+    const ALL: Features = Features { strict_groups: true, recursive_read_only: true, cdi: true };
 
     /// The lists are duplicated because neither crate may depend on the other.
     #[test]
@@ -301,6 +304,7 @@ pub(crate) mod tests {
         let config = container(&spec, &pod(), ALL).expect("a container");
         let names: Vec<&str> = config.cdi_devices.iter().map(|device| device.name.as_str()).collect();
         assert_eq!((names, config.devices.len()), (vec!["example.com/widget=0"], 1));
+        assert!(container(&spec, &pod(), Features { cdi: false, ..ALL }).is_err());
     }
 
     fn pod() -> PodSandboxConfig {

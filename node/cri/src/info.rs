@@ -77,13 +77,18 @@ pub(crate) fn image_config(info: &Info) -> Option<ImageConfig> {
 pub(crate) struct Features {
     pub(crate) strict_groups: bool,
     pub(crate) recursive_read_only: bool,
+    pub(crate) cdi: bool,
 }
 
 impl Features {
     pub(crate) fn from_status(status: &StatusResponse) -> Self {
         let default = status.runtime_handlers.iter().find(|handler| handler.name.is_empty());
         let default = default.and_then(|handler| handler.features).unwrap_or_default();
+        // CRI does not report CDI. containerd has had a setting since 1.7, and only its versions 1.x have both other keys.
+        let config = parse_entry(&status.info, "config");
+        let is_containerd_1 = config["containerdRootDir"].is_string() && config["sandboxImage"].is_string();
         Self {
+            cdi: config["enableCDI"].as_bool().unwrap_or(!is_containerd_1),
             strict_groups: status.features.is_some_and(|features| features.supplemental_groups_policy),
             recursive_read_only: default.recursive_read_only_mounts,
         }
@@ -171,6 +176,16 @@ mod tests {
         assert!(
             reason(false, false).is_some_and(|why| why.starts_with("container runtime not ready: RuntimeReady=false"))
         );
+    }
+
+    #[test]
+    fn cdi_is_supported_unless_containerd_would_ignore_it() {
+        let has_cdi =
+            |config| Features::from_status(&StatusResponse { info: info("config", config), ..Default::default() }).cdi;
+        assert!(!has_cdi(r#"{"containerdRootDir": "/c", "sandboxImage": "pause"}"#));
+        assert!(!has_cdi(r#"{"containerdRootDir": "/c", "enableCDI": false}"#));
+        assert!(has_cdi(r#"{"containerdRootDir": "/c", "sandboxImage": "pause", "enableCDI": true}"#));
+        assert!(has_cdi(r#"{"containerdRootDir": "/c"}"#) && has_cdi(r#"{"sandboxImage": "pause"}"#));
     }
 
     #[test]

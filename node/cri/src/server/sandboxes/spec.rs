@@ -306,7 +306,7 @@ mod tests {
     use crate::info::Features;
     use crate::{container as to_containers, sandbox as to_sandboxes};
 
-    const ALL: Features = Features { strict_groups: true, recursive_read_only: true };
+    const ALL: Features = Features { strict_groups: true, recursive_read_only: true, cdi: true };
 
     fn sandbox(config: PodSandboxConfig) -> Sandbox {
         Sandbox { id: "u1".to_owned(), config, ..Sandbox::default() }
