@@ -199,6 +199,9 @@ fn examine_one(cx: &Context<'_>, container: Container<'_>) -> Option<Finding> {
                 images::pull_failure(container, reason, message).with(Source::Status, format!("{reason}: {detail}")),
             );
         }
+        _ if nodes::is_device_failure(message) => container
+            .finding(Cause::StartFailed, "cannot get its device")
+            .next("Correct what the message names on the pod's node, or in the settings of the device plugin."),
         "CreateContainerConfigError" => references::missing(container.pod, message).unwrap_or_else(|| {
             let change = match nodes::requires_non_root(message) {
                 true => "Set securityContext.runAsUser to a user ID other than 0",

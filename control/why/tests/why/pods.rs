@@ -161,6 +161,19 @@ async fn a_message_cannot_put_shell_syntax_into_a_command() {
 }
 
 #[tokio::test]
+async fn a_missing_device_is_not_blamed_on_the_manifest() {
+    for (reason, message) in [
+        ("CreateContainerConfigError", "cannot prepare its devices: no plugin"),
+        ("CreateContainerError", "the CDI device a.com/b=0 is not defined by any file"),
+        ("CreateContainerError", "the hook /bin/link failed: exit status: 1: no such file or directory"),
+    ] {
+        let report =
+            examine(&[pod("", &format!("state: {{waiting: {{reason: {reason}, message: '{message}'}}}}"))]).await;
+        assert!(report.items[0].findings[0].next_step.contains("device plugin"), "{report:#?}");
+    }
+}
+
+#[tokio::test]
 async fn long_waits_without_an_error_are_reported_after_minutes() {
     let initializing = |seconds: u32| {
         format!(
