@@ -7,8 +7,9 @@ use std::os::fd::AsFd;
 use corten_shim::{Container, ExecOptions};
 
 use crate::cgroup::Cgroups;
-use crate::container::{Program, StartFailure, wait_for_exec};
+use crate::container::Program;
 use crate::pid_namespace::fork_into_namespace_of;
+use crate::report::{StartFailure, wait_for_exec};
 use crate::seccomp::Filter;
 use crate::stdio::{Streams, streams};
 use crate::user_namespace::UserNamespace;

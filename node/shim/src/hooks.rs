@@ -1,127 +1,193 @@
-//! OCI hooks of a pod's container, which CDI devices bring.
-//!
-//! The shim is a member of the pod's namespaces, so it runs the hooks that belong on the host in a child that returns to
-//! the node's. The container's first process pauses for them once its mounts exist.
+//! The hooks of the OCI runtime specification, and the container state that they receive.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::net::Shutdown;
-use std::os::fd::AsFd;
-use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
-use corten_shim::Container;
-use corten_shim::bundle::{Hook, Hooks, SPEC_VERSION, State, Status};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde::{Deserialize, Serialize};
 
-use crate::container::wait_for_exec;
-use crate::sys;
-
-/// Time allowed for the container's first process to create its mounts.
-const MOUNT_TIMEOUT: Duration = Duration::from_secs(25);
-/// The shim's message that lets the container's first process continue. Any other message is an error.
-const RESUME: &str = "\n";
-
-/// The hooks of one container, from its creation until it has exited.
-pub(crate) struct Lifecycle {
-    hooks: Hooks,
-    state: State,
-    /// The node's network, IPC and UTS namespaces.
-    node: Vec<File>,
+/// OCI lifecycle hooks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Hooks {
+    /// Like `create_runtime`, but run first.
+    pub prestart: Vec<Hook>,
+    /// Run on the host once the namespaces and mounts exist.
+    pub create_runtime: Vec<Hook>,
+    /// Host programs, run in the container's namespaces after `create_runtime`.
+    pub create_container: Vec<Hook>,
+    /// Container programs, run just before the container's command.
+    pub start_container: Vec<Hook>,
+    /// Run on the host after the container starts.
+    pub poststart: Vec<Hook>,
+    /// Run on the host after the container is deleted.
+    pub poststop: Vec<Hook>,
 }
 
-impl Lifecycle {
-    /// Creates the container's bundle in the pod's directory. Returns `None` if the container has no hooks.
-    pub(crate) fn new(container: &Container, pod_dir: &Path) -> io::Result<Option<Self>> {
-        let (hooks, engine) = (&container.options.hooks, container.options.engine_pid);
-        if hooks.is_empty() {
-            return Ok(None);
+impl Hooks {
+    /// Returns whether there are no hooks of any kind.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the hooks of the kind that has this name in the specification.
+    pub fn named(&mut self, name: &str) -> Option<&mut Vec<Hook>> {
+        match name {
+            "prestart" => Some(&mut self.prestart),
+            "createRuntime" => Some(&mut self.create_runtime),
+            "createContainer" => Some(&mut self.create_container),
+            "startContainer" => Some(&mut self.start_container),
+            "poststart" => Some(&mut self.poststart),
+            "poststop" => Some(&mut self.poststop),
+            _ => None,
         }
-        let node = ["net", "ipc", "uts"].iter().map(|kind| File::open(format!("/proc/{engine}/ns/{kind}")));
-        let node = node.collect::<io::Result<_>>()?;
-        // Hooks find the root and the environment in the bundle's configuration. The environment may hold secrets.
-        let bundle = pod_dir.join(format!("bundle-{}", container.id));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&bundle)?;
-        let config = serde_json::json!({
-            "ociVersion": SPEC_VERSION,
-            "root": {"path": container.dir.to_string_lossy(), "readonly": container.read_only_root},
-            "process": {"args": container.args, "env": container.env, "cwd": container.cwd.to_string_lossy()},
+    }
+}
+
+/// An OCI hook.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hook {
+    /// Path of the executable.
+    pub path: PathBuf,
+    /// Arguments, including `argv[0]`.
+    #[serde(default)]
+    pub args: Vec<String>,
+    /// `NAME=value`.
+    #[serde(default)]
+    pub env: Vec<String>,
+    /// Timeout in seconds.
+    #[serde(default)]
+    pub timeout: Option<u64>,
+}
+
+/// Container state, as defined by the OCI runtime specification.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct State {
+    /// Specification version that the bundle complies with.
+    pub oci_version: String,
+    /// Container ID.
+    pub id: String,
+    /// Lifecycle status.
+    pub status: Status,
+    /// PID of the init process; 0 if there is none.
+    pub pid: i32,
+    /// Bundle directory.
+    pub bundle: PathBuf,
+    /// Annotations from the bundle's configuration.
+    #[serde(default)]
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// Lifecycle status of a container.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Status {
+    /// The container is being created.
+    #[default]
+    Creating,
+    /// The container is waiting for `start`.
+    Created,
+    /// The container's command is running.
+    Running,
+    /// The container's cgroup is frozen.
+    Paused,
+    /// The init process has exited.
+    Stopped,
+}
+
+impl State {
+    /// Returns a copy with the given status and PID.
+    #[must_use]
+    pub fn with_status(&self, status: Status, pid: i32) -> Self {
+        Self { status, pid, ..self.clone() }
+    }
+
+    /// Runs the hooks in order with this state on stdin, stopping at the first failure.
+    pub fn run_hooks(&self, hooks: &[Hook]) -> Result<(), String> {
+        hooks.iter().try_for_each(|hook| {
+            hook.run(self).map_err(|why| format!("the hook {} failed: {why}", hook.path.display()))
+        })
+    }
+}
+
+impl Hook {
+    fn run(&self, state: &State) -> Result<(), String> {
+        let describe = |error: std::io::Error| error.to_string();
+        let mut command = Command::new(&self.path);
+        command.env_clear().envs(self.env.iter().filter_map(|entry| entry.split_once('=')));
+        if let Some((name, args)) = self.args.split_first() {
+            #[expect(clippy::disallowed_methods, reason = "a hook is not our program")]
+            command.arg0(name).args(args);
+        }
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(describe)?;
+        if let Some(mut stdin) = child.stdin.take() {
+            // A hook does not have to read its stdin.
+            let _ = stdin.write_all(&serde_json::to_vec(state).unwrap_or_default());
+        }
+        let deadline = self.timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds.min(1 << 30)));
+        let output = child.stderr.take().map_or(Some(String::new()), |stderr| read_stderr(stderr, deadline));
+        let Some(output) = output else {
+            let _ = child.kill();
+            let _ = child.wait();
+            return Err(format!("timed out after {} s", self.timeout.unwrap_or_default()));
+        };
+        let status = child.wait().map_err(describe)?;
+        if status.success() { Ok(()) } else { Err(format!("{status}: {}", output.trim())) }
+    }
+}
+
+/// Reads a hook's stderr to EOF, and keeps its last 4 KiB. Returns `None` if the deadline passes first.
+fn read_stderr(mut stream: std::process::ChildStderr, until: Option<Instant>) -> Option<String> {
+    let (mut output, mut buffer) = (Vec::new(), [0; 1024]);
+    loop {
+        let left = until.map(|until| until.saturating_duration_since(Instant::now()));
+        let left = left.map(|left| Timespec {
+            tv_sec: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
+            tv_nsec: left.subsec_nanos().into(),
         });
-        fs::write(bundle.join("config.json"), config.to_string())?;
-        let state =
-            State { oci_version: SPEC_VERSION.to_owned(), id: container.id.clone(), bundle, ..State::default() };
-        Ok(Some(Self { hooks: hooks.clone(), state, node }))
-    }
-
-    /// Runs the `prestart` and `createRuntime` hooks when the container's first process pauses, and sends it the result.
-    pub(crate) fn create_runtime(&self, pid: i32, mut process: UnixStream) {
-        // A process that fails or hangs before it pauses is reported by the caller.
-        if process.set_read_timeout(Some(MOUNT_TIMEOUT)).and_then(|()| process.read_exact(&mut [0])).is_ok() {
-            let hooks = [&self.hooks.prestart[..], &self.hooks.create_runtime].concat();
-            let result = self.run_on_node(Status::Creating, pid, &hooks);
-            let _ = process.write_all(result.as_ref().err().map_or(RESUME, String::as_str).as_bytes());
+        let ready = poll(&mut [PollFd::new(&stream, PollFlags::IN)], left.as_ref());
+        match ready {
+            Ok(0) => return None,
+            Err(rustix::io::Errno::INTR) => continue,
+            Ok(_) | Err(_) => {}
         }
-        let _ = process.shutdown(Shutdown::Both);
-    }
-
-    /// Pauses for [`Self::create_runtime`], and then runs the `createContainer` hooks. Runs in the container's first
-    /// process.
-    pub(crate) fn create_container(&self, mut shim: &UnixStream) -> Result<(), String> {
-        let mut response = String::new();
-        let _ = shim.write_all(&[0]).and_then(|()| shim.read_to_string(&mut response));
-        match response.as_str() {
-            RESUME => self.run_here(Status::Creating, &self.hooks.create_container),
-            "" => Err(format!("the container's mounts were not ready within {} s", MOUNT_TIMEOUT.as_secs())),
-            _ => Err(response),
-        }
-    }
-
-    /// Runs the `startContainer` hooks. Runs in the container's first process, just before it executes its command.
-    pub(crate) fn start_container(&self) -> Result<(), String> {
-        self.run_here(Status::Created, &self.hooks.start_container)
-    }
-
-    /// Runs the `poststart` hooks.
-    pub(crate) fn poststart(&self, pid: i32) {
-        self.run_and_log(Status::Running, pid, &self.hooks.poststart);
-    }
-
-    /// Runs the `poststop` hooks, and removes the bundle.
-    pub(crate) fn poststop(self) {
-        self.run_and_log(Status::Stopped, 0, &self.hooks.poststop);
-        let _ = fs::remove_dir_all(&self.state.bundle);
-    }
-
-    /// Runs hooks whose failure affects neither the container nor the other hooks.
-    fn run_and_log(&self, status: Status, pid: i32, hooks: &[Hook]) {
-        for hook in hooks {
-            if let Err(why) = self.run_on_node(status, pid, std::slice::from_ref(hook)) {
-                let _ = writeln!(io::stderr(), "container {}: {why}", self.state.id);
+        match stream.read(&mut buffer) {
+            Ok(count @ 1..) => {
+                output.extend_from_slice(&buffer[..count]);
+                output.drain(..output.len().saturating_sub(4 << 10));
             }
+            Ok(_) | Err(_) => return Some(String::from_utf8_lossy(&output).into_owned()),
         }
     }
+}
 
-    fn run_here(&self, status: Status, hooks: &[Hook]) -> Result<(), String> {
-        sys::reset_signals();
-        self.state.with_status(status, rustix::process::getpid().as_raw_pid()).run_hooks(hooks)
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    fn run_on_node(&self, status: Status, pid: i32, hooks: &[Hook]) -> Result<(), String> {
-        if hooks.is_empty() {
-            return Ok(());
-        }
-        let failed = |error: io::Error| format!("cannot run hooks in the node's namespaces: {error}");
-        let (report, report_end) = sys::pipe().map_err(failed)?;
-        if let Some(child) = sys::clone(0).map_err(failed)? {
-            drop(report_end);
-            return wait_for_exec(report, child).map(drop).map_err(|(_, message)| message);
-        }
-        sys::reset_signals();
-        let joined = self.node.iter().try_for_each(|namespace| sys::setns(namespace.as_fd(), 0)).map_err(failed);
-        if let Err(message) = joined.and_then(|()| self.state.with_status(status, pid).run_hooks(hooks)) {
-            let _ = write!(File::from(report_end), "CreateContainerError\n{message}");
-        }
-        sys::exit_now(0)
+    #[test]
+    fn hooks_receive_the_state_and_can_fail_or_time_out() {
+        let state = State { id: "web".to_owned(), ..State::default() }.with_status(Status::Created, 7);
+        let check = |script: &str, timeout: Option<u64>| {
+            let args = ["hook", "-c", script].map(str::to_owned).into();
+            let env = vec!["COLOR=rust".to_owned()];
+            state.run_hooks(&[Hook { path: PathBuf::from("/bin/sh"), args, env, timeout }])
+        };
+        assert_eq!(
+            check("read -r all; case $all in *'\"id\":\"web\"'*'\"created\"'*) ;; *) exit 1; esac", None),
+            Ok(())
+        );
+        assert_eq!(check("test \"$COLOR\" = rust", Some(10)), Ok(()));
+        let refused = check("echo no room >&2; exit 3", None).expect_err("it fails");
+        assert_eq!(refused, "the hook /bin/sh failed: exit status: 3: no room");
+        let slow = check("exec sleep 30", Some(0)).expect_err("it takes too long");
+        assert_eq!(slow, "the hook /bin/sh failed: timed out after 0 s");
     }
 }

@@ -6,8 +6,10 @@
 
 pub mod bundle;
 mod executable;
+mod file_system;
 mod limits;
 // The shim does not link corten-base, whose async runtime and TLS library the nested build would compile again.
+mod hooks;
 #[path = "../../../core/base/src/mountinfo.rs"]
 pub mod mountinfo;
 mod options;

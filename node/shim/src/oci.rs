@@ -17,8 +17,9 @@ use corten_shim::bundle::{Kind, PROCESS_FILE, Process, RESPONSE_FILE, Response, 
 use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::cgroup::Cgroups;
-use crate::container::{Program, StartFailure};
+use crate::container::Program;
 use crate::pid_namespace::fork_into;
+use crate::report::StartFailure;
 use crate::seccomp::Filter;
 use crate::user_namespace::UserNamespace;
 use crate::{app_armor, root, stdio, sys, sysctls};

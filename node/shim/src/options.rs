@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bundle::{FileSystem, Hooks};
+use crate::file_system::FileSystem;
+use crate::hooks::Hooks;
 use crate::{Limit, LogLimits, User};
 
 /// Additional settings of a pod sandbox.

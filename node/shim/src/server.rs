@@ -11,7 +11,7 @@ use corten_shim::{Container, ContainerState, ExecOptions, Exit, Pod, PodConfig, 
 use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::container::{self, Started};
-use crate::hooks::Lifecycle;
+use crate::lifecycle::Lifecycle;
 use crate::log::Log;
 use crate::stdio::Streams;
 use crate::tap::Tap;
