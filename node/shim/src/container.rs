@@ -107,7 +107,7 @@ fn child(
         match &hooks {
             // The profile would also confine the hooks, so it is set after them.
             Some((hooks, shim)) => {
-                root::enter(container, users, Some(&|| hooks.create_container(shim).and_then(|()| confine())))?
+                root::enter(container, users, Some(&|| hooks.create_container(shim).and_then(|()| confine())))?;
             }
             None => confine().and_then(|()| root::enter(container, users, None))?,
         }
