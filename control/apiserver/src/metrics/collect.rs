@@ -53,11 +53,11 @@ fn requests(out: &mut Exposition, series: &[(Labels, Series)]) {
         out.histogram(&[&[dry_run(labels)], &common(labels)[..]].concat(), &DURATION_BUCKETS, &series.seconds);
     }
     out.family("apiserver_request_sli_duration_seconds", Histogram, "Request duration without webhooks and queueing");
-    for (labels, series) in series.iter().filter(|(labels, series)| !labels.dry_run && !series.sli_seconds.is_empty()) {
+    for (labels, series) in series.iter().filter(|(_, series)| !series.sli_seconds.is_empty()) {
         out.histogram(&common(labels), &SLI_BUCKETS, &series.sli_seconds);
     }
     out.family("apiserver_request_terminations_total", Counter, "Number of requests ended by flow control or timeout");
-    for (labels, series) in series.iter().filter(|(labels, _)| !labels.dry_run) {
+    for (labels, series) in series {
         for (code, count) in &series.terminations {
             out.count(&[&[("code", code.to_string().as_str())], &common(labels)[..]].concat(), *count);
         }

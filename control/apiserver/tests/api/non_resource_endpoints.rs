@@ -128,6 +128,22 @@ async fn health_endpoints_report_each_check() {
 }
 
 #[tokio::test]
+async fn a_dry_run_does_not_repeat_a_series() {
+    let api = Api::new().await;
+    for query in ["?dryRun=All", ""] {
+        api.post(&format!("/api/v1/namespaces/default/configmaps{query}"), &json!({"metadata": {"name": "a"}})).await;
+    }
+    let (_, metrics) = get_text(&api, "/metrics").await;
+    let values = |name: &str| -> Vec<&str> {
+        let lines = metrics.lines().filter(|line| line.starts_with(name) && line.contains("resource=\"configmaps\""));
+        lines.filter_map(|line| line.rsplit(' ').next()).collect()
+    };
+    assert_eq!(values("apiserver_request_total"), ["1", "1"], "this metric has the label dry_run");
+    assert_eq!(values("apiserver_response_sizes_count"), ["2"]);
+    assert_eq!(values("apiserver_request_sli_duration_seconds_count"), ["2"]);
+}
+
+#[tokio::test]
 async fn request_metrics_are_labeled_by_verb_code_and_scope() {
     let api = Api::new().await;
     let maps = "/api/v1/namespaces/default/configmaps";

@@ -5,6 +5,8 @@
 
 mod process;
 
+use std::collections::HashMap;
+
 use prometheus::TextEncoder;
 use prometheus::proto::{self, Bucket, LabelPair, Metric, MetricFamily};
 
@@ -60,9 +62,13 @@ impl<const N: usize> Histogram<N> {
 }
 
 /// Builder of a scrape response. Samples belong to the family that was started last.
+///
+/// Samples of a family that have the same labels are added up, because Prometheus drops a repeated series and alerts.
 #[derive(Default)]
 pub struct Exposition {
     families: Vec<MetricFamily>,
+    /// The position of each series in the last family, by its labels.
+    positions: HashMap<String, usize>,
 }
 
 impl Exposition {
@@ -80,19 +86,20 @@ impl Exposition {
             MetricType::Histogram => proto::MetricType::HISTOGRAM,
         });
         self.families.push(family);
+        self.positions.clear();
     }
 
     /// Adds a sample to a counter or a gauge, with the time at which it was measured if that is not now.
     pub fn sample(&mut self, labels: Labels<'_>, value: f64, at: Option<Timestamp>) {
+        let Some(metric) = self.series(labels) else { return };
+        let value = metric.get_gauge().get_value() + value;
         // The encoder reads the one that matches the family's type.
         let (mut counter, mut gauge) = (proto::Counter::default(), proto::Gauge::default());
         counter.set_value(value);
         gauge.set_value(value);
-        let mut metric = metric(labels);
         metric.set_counter(counter);
         metric.set_gauge(gauge);
         metric.set_timestamp_ms(at.map_or(0, Timestamp::as_millisecond));
-        self.push(metric);
     }
 
     /// Adds an integer sample to a counter or a gauge.
@@ -103,21 +110,22 @@ impl Exposition {
 
     /// Adds a series to a histogram family.
     pub fn histogram<const N: usize>(&mut self, labels: Labels<'_>, bounds: &[f64; N], observed: &Histogram<N>) {
+        let Some(metric) = self.series(labels) else { return };
+        let earlier = metric.get_histogram();
+        let mut earlier_counts = earlier.get_bucket().iter().map(Bucket::cumulative_count);
         let mut cumulative = 0;
         let buckets = bounds.iter().zip(observed.buckets).map(|(bound, count)| {
             cumulative += count;
             let mut bucket = Bucket::default();
             bucket.set_upper_bound(*bound);
-            bucket.set_cumulative_count(cumulative);
+            bucket.set_cumulative_count(cumulative + earlier_counts.next().unwrap_or(0));
             bucket
         });
         let mut histogram = proto::Histogram::default();
         histogram.set_bucket(buckets.collect());
-        histogram.set_sample_count(observed.count);
-        histogram.set_sample_sum(observed.sum);
-        let mut metric = metric(labels);
+        histogram.set_sample_count(earlier.get_sample_count() + observed.count);
+        histogram.set_sample_sum(earlier.get_sample_sum() + observed.sum);
         metric.set_histogram(histogram);
-        self.push(metric);
     }
 
     /// Returns the response body. Families without samples are omitted.
@@ -128,11 +136,16 @@ impl Exposition {
         TextEncoder::new().encode_to_string(&self.families).unwrap_or_default()
     }
 
-    fn push(&mut self, metric: Metric) {
+    /// Returns the current family's series with these labels, which is zero at first.
+    fn series(&mut self, labels: Labels<'_>) -> Option<&mut Metric> {
         debug_assert!(!self.families.is_empty(), "a sample needs a family");
-        if let Some(family) = self.families.last_mut() {
-            family.mut_metric().push(metric);
-        }
+        let all = self.families.last_mut()?.mut_metric();
+        let key = labels.iter().flat_map(|(name, value)| [*name, "=", *value, "\0"]).collect();
+        let position = *self.positions.entry(key).or_insert_with(|| {
+            all.push(metric(labels));
+            all.len() - 1
+        });
+        all.get_mut(position)
     }
 }
 
@@ -178,6 +191,35 @@ mod tests {
             seconds_bucket{verb="GET",le="+Inf"} 3
             seconds_sum{verb="GET"} 5.25
             seconds_count{verb="GET"} 3
+        "#]]
+        .assert_eq(&out.finish());
+    }
+
+    #[test]
+    fn samples_with_the_same_labels_are_added_up() {
+        let mut out = Exposition::default();
+        out.family("requests_total", MetricType::Counter, "Requests");
+        for (verb, count) in [("GET", 1), ("PUT", 2), ("GET", 4)] {
+            out.count(&[("verb", verb)], count);
+        }
+        out.family("seconds", MetricType::Histogram, "Durations");
+        for value in [0.25, 0.75] {
+            let (bounds, mut observed) = ([0.5, 1.0], Histogram::default());
+            observed.observe(&bounds, value);
+            out.histogram(&[("verb", "GET")], &bounds, &observed);
+        }
+        expect![[r#"
+            # HELP requests_total Requests
+            # TYPE requests_total counter
+            requests_total{verb="GET"} 5
+            requests_total{verb="PUT"} 2
+            # HELP seconds Durations
+            # TYPE seconds histogram
+            seconds_bucket{verb="GET",le="0.5"} 1
+            seconds_bucket{verb="GET",le="1"} 2
+            seconds_bucket{verb="GET",le="+Inf"} 2
+            seconds_sum{verb="GET"} 1
+            seconds_count{verb="GET"} 2
         "#]]
         .assert_eq(&out.finish());
     }

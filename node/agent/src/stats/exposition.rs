@@ -4,6 +4,7 @@
 //! pkg/kubelet/metrics/collectors/resource_metrics.go, and `/metrics/cadvisor` follows cAdvisor's
 //! metrics/prometheus.go.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use corten_base::Timestamp;
@@ -36,30 +37,35 @@ const RESOURCE: [(&str, MetricType, &str, Value); 3] = [
 
 /// Renders `/metrics/resource`. `pods` are those of the `running` pods that could be measured.
 pub(crate) fn resource(machine: &MachineStats, pods: &[PodStats], running: usize) -> String {
+    let has_error = pods.len() < running;
+    // A force-deleted pod can still run beside its successor, and the labels have only their common name.
+    let mut pods: Vec<&PodStats> = pods.iter().collect();
+    pods.sort_by_key(|stats| (names(stats), Reverse(stats.containers.iter().map(|each| each.started_at).min())));
+    pods.dedup_by_key(|stats| names(stats));
     let mut out = Exposition::default();
     for (name, kind, help, value) in RESOURCE {
         let (node, container, pod) = (format!("node_{name}"), format!("container_{name}"), format!("pod_{name}"));
         out.family(&node, kind, &format!("{help}, by the node"));
         out.sample(&[], value(&machine.usage.total), Some(machine.at));
         out.family(&container, kind, &format!("{help}, by the container"));
-        each_container(pods, |stats, container_stats, labels| {
+        each_container(&pods, |stats, container_stats, labels| {
             out.sample(labels, value(&container_stats.usage), Some(stats.at));
         });
         out.family(&pod, kind, &format!("{help}, by the pod"));
-        for stats in pods {
+        for stats in &pods {
             let (namespace, name) = names(stats);
             out.sample(&[("namespace", namespace), ("pod", name)], value(&stats.usage.total), Some(stats.at));
         }
     }
     let name = "container_start_time_seconds";
     out.family(name, Gauge, "Start time of the container, in seconds since the Unix epoch");
-    each_container(pods, |_, container, labels| out.sample(labels, unix_seconds(container.started_at), None));
+    each_container(&pods, |_, container, labels| out.sample(labels, unix_seconds(container.started_at), None));
     out.family("resource_scrape_error", Gauge, "1 if there was an error while collecting metrics, 0 otherwise");
-    out.sample(&[], f64::from(pods.len() < running), None);
+    out.sample(&[], f64::from(has_error), None);
     out.finish()
 }
 
-fn each_container(pods: &[PodStats], mut visit: impl FnMut(&PodStats, &ContainerStats, Labels<'_>)) {
+fn each_container(pods: &[&PodStats], mut visit: impl FnMut(&PodStats, &ContainerStats, Labels<'_>)) {
     for stats in pods {
         let (namespace, pod) = names(stats);
         for container in &stats.containers {

@@ -168,6 +168,18 @@ fn volume_stats_series_match_upstream() {
 }
 
 #[test]
+fn of_two_pods_with_one_name_only_the_later_has_resource_metrics() {
+    let later = || {
+        let mut pod = one_pod(None);
+        pod.containers[0].started_at += Duration::from_secs(5);
+        pod
+    };
+    let expected = resource(&machine(), &[later()], 1);
+    assert_eq!(resource(&machine(), &[one_pod(None), later()], 2), expected);
+    assert_eq!(resource(&machine(), &[later(), one_pod(None)], 2), expected);
+}
+
+#[test]
 fn a_pod_that_cannot_be_measured_is_a_scrape_error() {
     for (running, line) in [(1, "\nresource_scrape_error 0\n"), (2, "\nresource_scrape_error 1\n")] {
         assert!(resource(&machine(), &[one_pod(None)], running).contains(line));

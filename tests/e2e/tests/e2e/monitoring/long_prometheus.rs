@@ -12,7 +12,7 @@ use super::series::SAMPLE_TIMEOUT;
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/monitoring.md");
 
 /// Each of these must have a result. Their selectors are those that dashboards for Kubernetes use.
-const QUERIES: [&str; 9] = [
+const QUERIES: [&str; 10] = [
     "sum(up) == 5 and count(up) == 5",
     r#"sum(rate(apiserver_request_total{job="apiserver",code=~"2.."}[1m])) > 0"#,
     "histogram_quantile(0.99, sum by (le) (apiserver_request_sli_duration_seconds_bucket)) > 0",
@@ -22,6 +22,7 @@ const QUERIES: [&str; 9] = [
     r#"rate(container_cpu_usage_seconds_total{pod="prometheus",container="main",image!=""}[1m]) > 0"#,
     r#"container_memory_working_set_bytes{namespace="demo",container="main",image!=""} > 1e6"#,
     r#"rate(container_network_receive_bytes_total{pod="prometheus"}[1m]) > 0"#,
+    r#"apiserver_response_sizes_count{resource="namespaces",verb="POST"} >= 2"#,
 ];
 
 #[test]
@@ -33,6 +34,8 @@ fn the_documented_configuration_scrapes_every_target() -> Result<()> {
     let page = fs::read_to_string(PAGE)?;
     let config = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).context("no configuration")?;
     let config = format!("--from-literal=prometheus.yml=global: {{scrape_interval: 3s}}\n{config}");
+    // Dry runs are counted apart, although most metrics have no label for them.
+    kubectl(server, &["create", "namespace", "demo", "--dry-run=server"])?;
     kubectl(server, &["create", "namespace", "demo"])?;
     kubectl(server, &["create", "configmap", "prometheus", &config])?;
     let objects =
