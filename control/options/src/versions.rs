@@ -2,19 +2,14 @@
 
 use anyhow::ensure;
 use corten_config::cluster::{Document, Source};
-use corten_store::cluster_version::DNS_RULES;
-
-/// The options that came after the first cluster options, with the cluster version that they need.
-const LATER_OPTIONS: [(&str, u32); 3] =
-    [("dns-forward", DNS_RULES), ("dns-host", DNS_RULES), ("dns-rewrite", DNS_RULES)];
+use corten_config::options;
 
 pub(crate) fn check_change(old: &Document, new: &Document, cluster_version: u32) -> anyhow::Result<()> {
-    for (name, needed) in LATER_OPTIONS {
-        let changed = new.entries.get(name).filter(|entry| old.entries.get(name) != Some(entry));
+    for (name, entry) in new.entries.iter().filter(|(name, entry)| old.entries.get(*name) != Some(entry)) {
         // A server's own value is adopted only if all servers have it, so all of them know the option.
-        let is_set = changed.is_some_and(|entry| entry.value.is_some() && !matches!(entry.source, Source::Server(_)));
+        let is_set = entry.value.is_some() && !matches!(entry.source, Source::Server(_));
         ensure!(
-            !is_set || cluster_version >= needed,
+            !is_set || options::find(name).is_none_or(|option| cluster_version >= option.policy.cluster_version),
             "a server of an older release would ignore {name}: upgrade all servers, and finalize the upgrade first"
         );
     }
@@ -25,6 +20,7 @@ pub(crate) fn check_change(old: &Document, new: &Document, cluster_version: u32)
 mod tests {
     use corten_admin_api::config::Value;
     use corten_config::cluster::Entry;
+    use corten_store::cluster_version::DNS_RULES;
 
     use super::*;
 
@@ -41,6 +37,5 @@ mod tests {
         assert!(check_change(&set, &set, DNS_RULES - 1).is_ok());
         assert!(check_change(&set, &with("dns-host", None), DNS_RULES - 1).is_ok());
         assert!(check_change(&empty, &with("acme-email", Some("a@example.com")), DNS_RULES - 1).is_ok());
-        assert!(LATER_OPTIONS.iter().all(|(name, _)| corten_config::options::cluster_option(name).is_ok()));
     }
 }

@@ -23,6 +23,7 @@ use corten_base::duration::parse_option;
 use corten_node_settings::{self as settings, Amount, CpuSet, Signal, Threshold};
 use corten_oidc::ALGORITHMS;
 use corten_store::Endpoint;
+use corten_store::cluster_version::DNS_RULES;
 use ipnet::IpNet;
 
 use super::parse::{self, CpuManagerPolicy, MemoryReservationPolicy, ShutdownGrace};
@@ -192,13 +193,13 @@ options! {
         api_address: Option<Ipv4Addr> = CLUSTER.inherited();
         /// Servers to which cluster DNS forwards a zone, such as corp.example=192.0.2.53; the zone . replaces the nodes' servers
         #[arg(value_name = "ZONE=ADDRESS", value_delimiter = ',', value_parser = DnsRule::forward)]
-        dns_forward: Vec<DnsRule> = CLUSTER.live().default_of_workers();
+        dns_forward: Vec<DnsRule> = CLUSTER.live().default_of_workers().since(DNS_RULES);
         /// Addresses that cluster DNS returns for a name, such as db.corp.example=192.0.2.7 or *.test=192.0.2.8
         #[arg(value_name = "NAME=ADDRESS", value_delimiter = ',', value_parser = DnsRule::host)]
-        dns_host: Vec<DnsRule> = CLUSTER.live().default_of_workers();
+        dns_host: Vec<DnsRule> = CLUSTER.live().default_of_workers().since(DNS_RULES);
         /// Names that cluster DNS resolves as another, such as git.example.com=gitea.default.svc.cluster.local
         #[arg(value_name = "NAME=NAME", value_delimiter = ',', value_parser = DnsRule::rewrite)]
-        dns_rewrite: Vec<DnsRule> = CLUSTER.live().default_of_workers();
+        dns_rewrite: Vec<DnsRule> = CLUSTER.live().default_of_workers().since(DNS_RULES);
         /// Do not add rules for pod traffic to the host's firewall
         #[arg(value_name = "BOOL", action = ArgAction::SetTrue, num_args = 0..=1, require_equals = true)]
         #[arg(hide_default_value = true, hide_possible_values = true)]

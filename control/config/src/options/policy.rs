@@ -1,6 +1,7 @@
 //! How an option behaves: its scope, how it changes, and who remembers it.
 
 use corten_admin_api::config::{Change, Scope};
+use corten_store::cluster_version;
 
 /// The behaviour of an option.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +23,8 @@ pub struct Policy {
     pub is_volatile: bool,
     /// Whether its text is a credential, which the cluster keeps in a Secret and never shows.
     pub is_secret: bool,
+    /// The cluster version from which every server knows it.
+    pub cluster_version: u32,
 }
 
 /// The handling of a flag that the next start omits.
@@ -60,6 +63,7 @@ pub(super) const NODE: Policy = Policy {
     has_key: true,
     is_volatile: false,
     is_secret: false,
+    cluster_version: cluster_version::FIRST,
 };
 /// An option of each server.
 pub(super) const SERVER: Policy = Policy { workers: Workers::Refused, ..NODE };
@@ -123,6 +127,10 @@ impl Policy {
 
     pub(super) const fn secret(self) -> Self {
         Self { is_secret: true, ..self }
+    }
+
+    pub(super) const fn since(self, cluster_version: u32) -> Self {
+        Self { cluster_version, ..self }
     }
 
     pub(super) const fn volatile(self) -> Self {
