@@ -13,7 +13,7 @@ use corten_base::Timestamp;
 use tokio::sync::{mpsc, watch};
 
 pub use corten_spec::{
-    AppArmor, ContainerExtensions, ContainerSpec, Device, DiskIo, ExecSpec, FileSystem, Identity, ImageFiles,
+    AppArmor, ContainerExtensions, ContainerSpec, Device, DiskIo, ExecSpec, FileSystem, Hint, Identity, ImageFiles,
     Interface, MachineUsage, Mount, PodExtensions, PodSpec, PodUsage, Propagation, Resources, Seccomp, Usage, User,
 };
 

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use corten_agent::ports::{
-    self, AppArmor, ContainerSpec, ContainerState, Exit, Identity, ImageFiles, Mount, PortError, Propagation, Seccomp,
-    User,
+    self, AppArmor, ContainerSpec, ContainerState, Exit, Hint, Identity, ImageFiles, Mount, PortError, Propagation,
+    Seccomp, User,
 };
 use corten_base::Timestamp;
 use corten_grpc::cri::security_profile::ProfileType;
@@ -58,10 +58,10 @@ pub(crate) fn container(
     let cdi_devices = spec.devices.iter().filter_map(ports::Device::cdi_name);
     let cdi_devices: Vec<_> = cdi_devices.map(|name| corten_grpc::cri::CdiDevice { name: name.to_owned() }).collect();
     if let Some(device) = cdi_devices.first().filter(|_| !features.cdi) {
-        return Err(create_error(format!(
+        return Err(create_error(Hint::NodeSetup.after(&format!(
             "the container runtime would ignore the CDI device {}: set enable_cdi in containerd 1.7 or later, and restart it and corten",
             device.name
-        )));
+        ))));
     }
     let log_path = spec.log_path.strip_prefix(&pod.log_directory);
     let log_path = log_path

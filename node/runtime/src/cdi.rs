@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use corten_shim::ContainerOptions;
 use corten_shim::bundle::Hook;
-use corten_spec::ContainerSpec;
+use corten_spec::{ContainerSpec, Hint};
 
 use crate::devices::{self, AllowedDevice, Devices};
 use crate::oci;
@@ -31,7 +31,7 @@ pub(crate) fn inject(
 ) -> Result<Devices> {
     let names: Vec<String> = spec.devices.iter().filter_map(|device| device.cdi_name().map(str::to_owned)).collect();
     spec.devices.retain(|device| device.cdi_name().is_none());
-    let failed = |why: String| Error::new("CreateContainerError", why);
+    let failed = |why: String| Error::new("CreateContainerError", Hint::NodeSetup.after(&why));
     let mut nodes = Devices::default();
     for (name, edits) in files::read(dirs).edits(&names).map_err(failed)? {
         let failed = |why: String| failed(format!("cannot use the CDI device {name}: {why}"));

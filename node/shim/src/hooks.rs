@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use corten_spec::Hint;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +112,8 @@ impl State {
     /// Runs the hooks in order with this state on stdin, stopping at the first failure.
     pub fn run_hooks(&self, hooks: &[Hook]) -> Result<(), String> {
         hooks.iter().try_for_each(|hook| {
-            hook.run(self).map_err(|why| format!("the hook {} failed: {why}", hook.path.display()))
+            let failed = |why| Hint::NodeSetup.after(&format!("the hook {} failed: {why}", hook.path.display()));
+            hook.run(self).map_err(failed)
         })
     }
 }
@@ -186,8 +188,8 @@ mod tests {
         );
         assert_eq!(check("test \"$COLOR\" = rust", Some(10)), Ok(()));
         let refused = check("echo no room >&2; exit 3", None).expect_err("it fails");
-        assert_eq!(refused, "the hook /bin/sh failed: exit status: 3: no room");
+        assert_eq!(refused, Hint::NodeSetup.after("the hook /bin/sh failed: exit status: 3: no room"));
         let slow = check("exec sleep 30", Some(0)).expect_err("it takes too long");
-        assert_eq!(slow, "the hook /bin/sh failed: timed out after 0 s");
+        assert_eq!(slow, Hint::NodeSetup.after("the hook /bin/sh failed: timed out after 0 s"));
     }
 }

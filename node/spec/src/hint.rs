@@ -1,4 +1,4 @@
-//! The hints that the shim appends to the message of a failed start.
+//! The hints that the node appends to the message of a failed start.
 //!
 //! A container's status has only a message, and a reason that Kubernetes defines. So the wording is how a hint's code
 //! reaches `corten why`, and it is declared only here. Shims outlive upgrades, so the wording must not change. It never
@@ -46,6 +46,7 @@ hints! {
     MissingLoader: "the program is linked against {}, and its loader {} is not in the image",
     WrongArchitecture: "the program is built for {}, and this machine is {}",
     WrongSystem: "the program is built for {}",
+    NodeSetup: "devices and their hooks are set up on the node, not in the manifest",
 }
 
 impl Hint {
@@ -60,6 +61,12 @@ impl Hint {
     #[must_use]
     pub fn append(message: &str, text: &str) -> String {
         [message, text].join(SEPARATOR)
+    }
+
+    /// Appends this hint, whose wording has no values, to a message.
+    #[must_use]
+    pub fn after(self, message: &str) -> String {
+        Self::append(message, self.wording())
     }
 
     /// Returns a message without its hint, the hint's text, which may be empty, and its code.

@@ -75,11 +75,6 @@ pub(crate) fn program(message: &str) -> Option<&str> {
     between(message, "\"", "\"")
 }
 
-/// Whether a container cannot start because of a device from a plugin, which the pod's manifest cannot correct.
-pub(crate) fn is_device_failure(message: &str) -> bool {
-    super::has_phrase(message, &["cannot prepare its devices: ", "the CDI device ", "the hook /… failed: "])
-}
-
 pub(crate) fn requires_non_root(message: &str) -> bool {
     message.contains("runAsNonRoot")
 }

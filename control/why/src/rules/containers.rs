@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use corten_api::api::core::v1::{self as core, ContainerStateTerminated as Exit, ContainerStatus};
 use corten_api::quantity::Quantity;
+use corten_spec::Hint;
 use jiff::Timestamp;
 
 use super::commands::start_failure;
@@ -199,7 +200,7 @@ fn examine_one(cx: &Context<'_>, container: Container<'_>) -> Option<Finding> {
                 images::pull_failure(container, reason, message).with(Source::Status, format!("{reason}: {detail}")),
             );
         }
-        _ if nodes::is_device_failure(message) => container
+        _ if let (_, _, Some(Hint::NodeSetup)) = Hint::split(message) => container
             .finding(Cause::StartFailed, "cannot get its device")
             .next("Correct what the message names on the pod's node, or in the settings of the device plugin."),
         "CreateContainerConfigError" => references::missing(container.pod, message).unwrap_or_else(|| {

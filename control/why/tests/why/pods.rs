@@ -167,6 +167,7 @@ async fn a_missing_device_is_not_blamed_on_the_manifest() {
         ("CreateContainerError", "the CDI device a.com/b=0 is not defined by any file"),
         ("CreateContainerError", "the hook /bin/link failed: exit status: 1: no such file or directory"),
     ] {
+        let message = corten_spec::Hint::NodeSetup.after(message);
         let report =
             examine(&[pod("", &format!("state: {{waiting: {{reason: {reason}, message: '{message}'}}}}"))]).await;
         assert!(report.items[0].findings[0].next_step.contains("device plugin"), "{report:#?}");

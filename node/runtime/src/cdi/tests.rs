@@ -44,7 +44,11 @@ fn injected(files: &[(&str, &str)], names: &[&str]) -> Result<(ContainerSpec, Co
     };
     let mut options = ContainerOptions::default();
     let result = inject(&dirs, &mut spec, &mut options, false);
-    let devices = result.map_err(|error| error.message.replace(&format!("{}/", root.path().display()), ""))?;
+    let devices = result.map_err(|error| {
+        let (message, _, hint) = Hint::split(&error.message);
+        assert_eq!(hint, Some(Hint::NodeSetup));
+        message.replace(&format!("{}/", root.path().display()), "")
+    })?;
     Ok((spec, options, devices))
 }
 

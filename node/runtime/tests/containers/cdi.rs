@@ -116,7 +116,10 @@ async fn a_hook_that_fails_or_hangs_prevents_the_start() {
         let error = engine.start_container(spec, &fixture.images).await.expect_err("the hook fails");
         assert_eq!(
             (&*error.reason, error.message),
-            ("CreateContainerError", format!("the hook /bin/sh failed: {expected}"))
+            (
+                "CreateContainerError",
+                corten_spec::Hint::NodeSetup.after(&format!("the hook /bin/sh failed: {expected}"))
+            )
         );
         assert_eq!(fixture.output(id), "");
         assert_eq!(calls(&fixture).pop().as_deref(), Some("poststop stopped node"), "{id}");

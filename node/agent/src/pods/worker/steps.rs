@@ -18,7 +18,7 @@ use crate::api_pod::container_named;
 use crate::container::{self, container_spec, pod_spec};
 use crate::devices::RunOptions;
 use crate::env::config_error;
-use crate::ports::{ContainerState, Exit, PortError};
+use crate::ports::{ContainerState, Exit, Hint, PortError};
 use crate::volumes::VolumeError;
 use crate::{resources, signals};
 
@@ -269,8 +269,9 @@ impl Worker {
                     id,
                     attempt,
                     target,
-                    device_options: device_options
-                        .map_err(|why| config_error(format!("cannot prepare its devices: {why}")))?,
+                    device_options: device_options.map_err(|why| {
+                        config_error(Hint::NodeSetup.after(&format!("cannot prepare its devices: {why}")))
+                    })?,
                 };
                 container_spec(start).await?
             }
