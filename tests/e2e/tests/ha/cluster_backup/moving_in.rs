@@ -79,3 +79,34 @@ fn images_are_filled_and_replaced_only_on_request() {
         Ok(())
     });
 }
+
+#[test]
+fn an_import_that_fills_the_disk_changes_nothing() {
+    check(2, 1, |lan, _| {
+        let (server, worker) = (lan.server(), &lan.hosts[1]);
+        worker.limit_disk(128)?;
+        lan.join(worker)?;
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "a-counter-0"},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+        server.kubectl(["-n", NAMESPACE, "create", "-f", "-"]).input(claim.to_string()).run()?;
+        let (small, large, archive) =
+            (server.dir().join("small"), server.dir().join("large"), server.dir().join("tgz"));
+        let script = "mkdir $0 $1; echo first > $0/origin; yes | head -c 160M > $1/origin; tar czf $2 -C $1 .";
+        Program::new(["sh", "-ec", script]).args([&small, &large, &archive]).run()?;
+        let import = |source| corten(server, "volume import demo/a-counter-0 --yes --node node-2").args([source]);
+        import(&small).run()?;
+        let volume = volume_of(server, worker, "a")?;
+        // The size of a directory is known beforehand, and that of an archive is not.
+        for source in [&large, &archive] {
+            let error = import(source).timeout(3 * TIMEOUT).fail()?;
+            ensure!(error.contains("no data was changed") && error.contains("space"), "{error}");
+            assert_eq!(describe(&volume)?, describe(&small)?);
+            eventually("the staged files are removed", TIMEOUT, || {
+                let disk = rustix::fs::statvfs(worker.data_dir())?;
+                ensure!(disk.f_bavail > disk.f_blocks / 2, "{} of {} blocks are free", disk.f_bavail, disk.f_blocks);
+                Ok(())
+            })?;
+        }
+        Ok(())
+    });
+}
