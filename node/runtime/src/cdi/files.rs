@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
@@ -21,7 +21,7 @@ struct Spec {
     _annotations: Option<IgnoredAny>,
     devices: Vec<Device>,
     /// The edits that any of the devices needs.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     container_edits: Edits,
 }
 
@@ -38,12 +38,18 @@ struct Device {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Edits {
+    #[serde(deserialize_with = "nullable")]
     pub(super) env: Vec<String>,
+    #[serde(deserialize_with = "nullable")]
     pub(super) device_nodes: Vec<DeviceNode>,
+    #[serde(deserialize_with = "nullable")]
     pub(super) hooks: Vec<Hook>,
+    #[serde(deserialize_with = "nullable")]
     pub(super) mounts: Vec<Mount>,
+    #[serde(deserialize_with = "nullable")]
     pub(super) additional_gids: Vec<u32>,
     pub(super) intel_rdt: Option<IgnoredAny>,
+    #[serde(deserialize_with = "nullable")]
     pub(super) net_devices: Vec<IgnoredAny>,
 }
 
@@ -52,14 +58,14 @@ pub(super) struct Edits {
 pub(super) struct DeviceNode {
     pub(super) path: PathBuf,
     pub(super) host_path: Option<PathBuf>,
-    #[serde(rename = "type", default)]
+    #[serde(rename = "type", default, deserialize_with = "nullable")]
     pub(super) kind: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub(super) major: u32,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub(super) minor: u32,
     pub(super) file_mode: Option<u32>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub(super) permissions: String,
     pub(super) uid: Option<u32>,
     pub(super) gid: Option<u32>,
@@ -70,9 +76,9 @@ pub(super) struct DeviceNode {
 pub(super) struct Mount {
     pub(super) host_path: PathBuf,
     pub(super) container_path: PathBuf,
-    #[serde(rename = "type", default)]
+    #[serde(rename = "type", default, deserialize_with = "nullable")]
     pub(super) kind: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub(super) options: Vec<String>,
 }
 
@@ -82,11 +88,16 @@ pub(super) struct Hook {
     #[serde(rename = "hookName")]
     pub(super) stage: String,
     pub(super) path: PathBuf,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub(super) args: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub(super) env: Vec<String>,
     pub(super) timeout: Option<u64>,
+}
+
+/// Reads null as an omitted field, as the Go programs that read these files do.
+fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(field: D) -> Result<T, D::Error> {
+    Option::deserialize(field).map(Option::unwrap_or_default)
 }
 
 /// The files of all directories.

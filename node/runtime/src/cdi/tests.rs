@@ -96,6 +96,15 @@ fn a_generated_file_overrides_a_static_one_and_invalid_files_hide_nothing() {
 }
 
 #[test]
+fn a_field_without_a_value_is_omitted() {
+    let file = "cdiVersion: 0.7.0\nkind: example.com/widget\ncontainerEdits:\ndevices:\n- name: one\n  containerEdits:
+    env: [VISIBLE=one]\n    hooks:\n    mounts: null\n    deviceNodes: [{path: /dev/zero, major: null, type: null}]";
+    let (spec, _, devices) = injected(&[("static/a.yaml", file)], &["example.com/widget=one"]).unwrap();
+    assert_eq!(spec.env, ["VISIBLE_TOO=1", "VISIBLE=one"]);
+    assert_eq!(devices.0[0].number, (1, 5));
+}
+
+#[test]
 fn a_device_that_cannot_be_provided_is_an_error() {
     let error = |files: &[(&str, &str)]| injected(files, &["example.com/widget=0"]).map(drop).unwrap_err();
     let missing = "the CDI device example.com/widget=0 is not defined by any file in static or dynamic: generate the file \
