@@ -1,6 +1,7 @@
 //! The class `replicated`. DRBD needs a kernel for each node, so these run in `cargo xtask replicated`.
 
 mod faults;
+mod import;
 mod operations;
 mod stalls;
 
