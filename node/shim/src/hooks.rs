@@ -1,7 +1,9 @@
 //! The hooks of the OCI runtime specification, and the container state that they receive.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -9,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use corten_spec::Hint;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
 /// OCI lifecycle hooks.
@@ -116,6 +119,14 @@ impl State {
             hook.run(self).map_err(failed)
         })
     }
+
+    /// Returns the stdin of a hook. A hook need not read it, and then a write to a pipe would block, or would kill the
+    /// container's first process, which does not ignore SIGPIPE.
+    fn to_file(&self) -> std::io::Result<File> {
+        let file = File::from(memfd_create("state", MemfdFlags::CLOEXEC)?);
+        file.write_all_at(&serde_json::to_vec(self)?, 0)?;
+        Ok(file)
+    }
 }
 
 impl Hook {
@@ -127,12 +138,8 @@ impl Hook {
             #[expect(clippy::disallowed_methods, reason = "a hook is not our program")]
             command.arg0(name).args(args);
         }
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(describe)?;
-        if let Some(mut stdin) = child.stdin.take() {
-            // A hook does not have to read its stdin.
-            let _ = stdin.write_all(&serde_json::to_vec(state).unwrap_or_default());
-        }
+        command.stdin(state.to_file().map_err(describe)?).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = command.spawn().map_err(describe)?;
         let deadline = self.timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds.min(1 << 30)));
         let output = child.stderr.take().map_or(Some(String::new()), |stderr| read_stderr(stderr, deadline));
         let Some(output) = output else {
@@ -191,5 +198,13 @@ mod tests {
         assert_eq!(refused, Hint::NodeSetup.after("the hook /bin/sh failed: exit status: 3: no room"));
         let slow = check("exec sleep 30", Some(0)).expect_err("it takes too long");
         assert_eq!(slow, Hint::NodeSetup.after("the hook /bin/sh failed: timed out after 0 s"));
+    }
+
+    #[test]
+    fn a_hook_that_does_not_read_a_large_state_still_times_out() {
+        let state = State { id: "x".repeat(1 << 20), ..State::default() };
+        let args = ["hook", "-c", "exec sleep 30"].map(str::to_owned).into();
+        let result = state.run_hooks(&[Hook { path: PathBuf::from("/bin/sh"), args, env: vec![], timeout: Some(0) }]);
+        assert!(result.expect_err("it takes too long").contains("timed out"));
     }
 }

@@ -100,6 +100,21 @@ async fn hooks_see_the_host_and_the_mounts_and_their_changes_last() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hooks_need_not_read_their_state() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    let mut events = engine.events();
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    // Whether a hook exits before its state is written is a race, which one of many is likely to win.
+    let mut hooks = vec![json!({"hookName": "startContainer", "path": "/testbox", "args": ["testbox", "echo"]}); 300];
+    hooks.extend(vec![json!({"hookName": "createRuntime", "path": "/bin/true"}); 300]);
+    hooks.push(hook(&fixture, "createRuntime", ""));
+    let spec = with_device(&fixture, "c", &["testbox", "echo", "ran"], &json!({"hooks": hooks}));
+    assert_eq!(run(&fixture, &engine, &mut events, spec).await.0, 0);
+    assert_eq!(calls(&fixture), ["createRuntime creating node"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hook_that_fails_or_hangs_prevents_the_start() {
     let Some(fixture) = Fixture::new() else { return };
     let engine = fixture.engine().await;
