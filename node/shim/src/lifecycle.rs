@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use corten_shim::Container;
 use corten_shim::bundle::{Hook, Hooks, SPEC_VERSION, State, Status};
+use corten_spec::Hint;
+use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::report::wait_for_exec;
 use crate::sys;
@@ -115,7 +117,14 @@ impl Lifecycle {
         let (report, report_end) = sys::pipe().map_err(failed)?;
         if let Some(child) = sys::clone(0).map_err(failed)? {
             drop(report_end);
-            return wait_for_exec(report, child).map(drop).map_err(|(_, message)| message);
+            wait_for_exec(report, child).map_err(|(_, message)| message)?;
+            // A child that was killed reports nothing either, so only its exit status shows that all hooks have run.
+            let wait = || waitpid(Pid::from_raw(child), WaitOptions::empty());
+            let exit = rustix::io::retry_on_intr(wait).map_err(|error| failed(error.into()))?;
+            return match exit.and_then(|(_, status)| status.exit_status()) {
+                Some(0) => Ok(()),
+                _ => Err(Hint::NodeSetup.after("the process that runs the hooks was killed")),
+            };
         }
         sys::reset_signals();
         let joined = self.node.iter().try_for_each(|namespace| sys::setns(namespace.as_fd(), 0)).map_err(failed);

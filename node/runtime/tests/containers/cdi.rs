@@ -115,6 +115,18 @@ async fn hooks_need_not_read_their_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_container_does_not_start_if_its_hooks_are_interrupted() {
+    let Some(fixture) = Fixture::new() else { return };
+    let engine = fixture.engine().await;
+    engine.create_pod(Fixture::pod("u")).await.expect("a pod");
+    let edits = json!({"hooks": [hook(&fixture, "createRuntime", "kill -9 $PPID")]});
+    let spec = with_device(&fixture, "c", &["testbox", "echo", "ran"], &edits);
+    let error = engine.start_container(spec, &fixture.images).await.expect_err("the hooks did not finish");
+    assert!(error.message.contains("was killed"), "{}", error.message);
+    assert_eq!(fixture.output("c"), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hook_that_fails_or_hangs_prevents_the_start() {
     let Some(fixture) = Fixture::new() else { return };
     let engine = fixture.engine().await;
