@@ -37,6 +37,15 @@ const APPLICATIONS: [Image; 2] = [
     ("localhost/wordpress-packages", "wordpress php-fpm php-mysql nginx mariadb-server grep hostname sed", &["sh"]),
     ("localhost/prometheus-packages", "prometheus prometheus-node-exporter", &["sh"]),
 ];
+/// What the Django project of the deployment tests runs on, beside PostgreSQL.
+const DJANGO: [Image; 2] = [
+    (
+        "localhost/django-packages",
+        "python3-django python3-celery celery python3-redis python3-psycopg2 gunicorn",
+        &["sh"],
+    ),
+    ("localhost/redis:7", "redis-server", &["redis-server"]),
+];
 /// The part of the public image's entry point that the shop uses.
 const POSTGRES_COMMAND: &str = r#"PATH=/usr/lib/postgresql/15/bin:$PATH
 if [ ! -e "$PGDATA/PG_VERSION" ]; then
@@ -78,6 +87,11 @@ pub(crate) fn build_for_shop() -> Result<PathBuf> {
 /// Like [`build`], for the applications of the compose tests.
 pub(crate) fn build_for_compose() -> Result<PathBuf> {
     build_in("application-images", &APPLICATIONS)
+}
+
+/// Like [`build`], for the Django project of the deployment tests.
+pub(crate) fn build_for_django() -> Result<PathBuf> {
+    build_in("django-images", &[DJANGO[0], DJANGO[1], ("localhost/postgres:15", POSTGRES.1, POSTGRES.2)])
 }
 
 /// Returns the image `localhost/postgres:15`, as an unpacked docker archive.

@@ -43,6 +43,12 @@ pub(crate) const CLIENTS: &[Client] = &[
         tests: &[(E2E, "ingress::deploy::long_examples")],
         fetch: base_images::build,
     },
+    Client {
+        variable: "CORTEN_DJANGO_IMAGES",
+        description: "the packages of Django, Celery, Redis and PostgreSQL",
+        tests: &[(E2E, "ingress::deploy::long_a_month")],
+        fetch: base_images::build_for_django,
+    },
     Client { variable: "CORTEN_KNOT", description: "Knot DNS", tests: &[(E2E, "ingress::wildcards::")], fetch: knot },
     Client { variable: "CORTEN_NGINX", description: "nginx", tests: &[(E2E, "ingress::differential::")], fetch: nginx },
     Client {

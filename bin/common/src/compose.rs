@@ -1,4 +1,4 @@
-//! `corten compose` and `deploy`: connects corten-compose to the cluster, its builder and other registries.
+//! `corten compose`, `deploy` and `app`: connects corten-compose to the cluster, its builder and other registries.
 
 use std::process::ExitCode;
 
@@ -15,6 +15,8 @@ use corten_distribution::ImageRef;
 pub enum Command {
     /// Build a Dockerfile or a Compose file on the cluster, and serve it at a host name with HTTPS
     Deploy(Box<Deploy>),
+    /// Manage a deployed application: its variables, host names, releases and logs
+    App(Box<App>),
     /// Run a Compose file as cluster workloads
     Compose(Box<Compose>),
 }
@@ -25,6 +27,14 @@ struct Deploy {
     arguments: corten_compose::DeployArguments,
     #[command(flatten)]
     cluster: ClusterOptions,
+}
+
+#[derive(Args)]
+struct App {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    arguments: corten_compose::AppArguments,
 }
 
 #[derive(Args)]
@@ -41,6 +51,7 @@ impl Command {
     pub fn cluster(&self) -> &ClusterOptions {
         match self {
             Self::Deploy(deploy) => &deploy.cluster,
+            Self::App(app) => &app.cluster,
             Self::Compose(compose) => &compose.cluster,
         }
     }
@@ -49,6 +60,7 @@ impl Command {
     pub fn run(&self, host: &dyn Host) -> anyhow::Result<ExitCode> {
         match self {
             Self::Deploy(deploy) => corten_compose::deploy(&deploy.arguments, host),
+            Self::App(app) => corten_compose::app(&app.arguments, host),
             Self::Compose(compose) => corten_compose::run(&compose.arguments, host),
         }
     }

@@ -7,7 +7,7 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
     ("This machine", &["up", "join", "install", "uninstall", "down", "shutdown", "reset"]),
     ("Cluster", &["config", "upgrade", "node", "member", "backup", "volume", "snapshot", "store", "registry"]),
     ("Access", &["user", "login", "token", "certificate"]),
-    ("Applications", &["deploy", "compose", "build", "image", "migrate", "dashboard"]),
+    ("Applications", &["deploy", "app", "compose", "build", "image", "migrate", "dashboard"]),
     (
         "Troubleshooting",
         &["why", "alert", "status", "doctor", "search-logs", "tail", "history", "undo", "explain-scheduling"],

@@ -1,11 +1,13 @@
 //! The interface to this machine's builder and image store, and to registries.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
 use std::path::{Component, Path, PathBuf};
 
 use async_trait::async_trait;
 use corten_cli::build;
+use serde::{Deserialize, Serialize};
 
 /// Size limit for a file that is read from an image.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -37,7 +39,8 @@ pub trait Images {
 }
 
 /// An image in the node's store, or of a remote build.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct LocalImage {
     /// Image ID.
     pub id: String,
@@ -50,7 +53,10 @@ pub struct LocalImage {
     /// The defaults for containers: the field `config` of the image's config.
     pub config: serde_json::Value,
     /// Directories of the unpacked layers, topmost first.
+    #[serde(skip)]
     pub layers: Vec<PathBuf>,
+    /// Its files of users and groups, by path, for machines that lack the layers.
+    pub accounts: BTreeMap<String, String>,
 }
 
 /// The result of a remote build is in the cluster's registry, and has no layers here.
@@ -66,8 +72,24 @@ impl LocalImage {
         self.layers.is_empty() || self.layers.iter().any(|layer| !matches!(look_up(layer, path), Entry::Missing))
     }
 
+    /// Returns whether its users and groups can be read.
+    pub(crate) fn has_accounts(&self) -> bool {
+        !self.layers.is_empty() || !self.accounts.is_empty()
+    }
+
+    /// Copies its users and groups from the layers.
+    pub(crate) fn keep_accounts(&mut self) {
+        if !self.layers.is_empty() {
+            let read = |path: &str| (path.to_owned(), self.read(path).unwrap_or_default());
+            self.accounts = ["/etc/passwd", "/etc/group"].map(read).into();
+        }
+    }
+
     /// Reads a regular file from the topmost layer that has it.
     pub(crate) fn read(&self, path: &str) -> Option<String> {
+        if let Some(text) = self.accounts.get(path) {
+            return Some(text.clone());
+        }
         let mut entries = self.layers.iter().map(|layer| look_up(layer, path));
         let Entry::File(file) = entries.find(|entry| !matches!(entry, Entry::Missing))? else { return None };
         let mut text = String::new();

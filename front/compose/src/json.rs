@@ -5,7 +5,9 @@ use serde_json::Value;
 
 /// Returns the pod template of a workload, to change it.
 pub(crate) fn template_mut(workload: &mut Value) -> &mut Value {
-    &mut workload["spec"]["template"]
+    let is_scheduled = workload["kind"] == "CronJob";
+    let spec = &mut workload["spec"];
+    &mut (if is_scheduled { &mut spec["jobTemplate"]["spec"] } else { spec })["template"]
 }
 
 /// Returns the container of a pod or pod template, to change it.

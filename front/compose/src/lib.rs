@@ -6,8 +6,7 @@
 //! - `cluster` applies and watches objects.
 //! - `commands` has the command line, one file per command.
 //!
-//! Architecture invariant: the cluster holds all state, so only the commands that translate or build a service need the
-//! files.
+//! Architecture invariant: the cluster holds all state, so only the commands that deploy or build the files need them.
 
 #[macro_use(say)]
 extern crate corten_cli;
@@ -22,6 +21,7 @@ mod object;
 mod paths;
 mod translate;
 
+pub use commands::app::{Arguments as AppArguments, run as app};
 pub use commands::deploy::{Arguments as DeployArguments, run as deploy};
 pub use commands::{Arguments, Connection, DockerApi, Host, run};
 pub use images::{Images, LocalImage, Registries};

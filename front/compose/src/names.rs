@@ -23,6 +23,14 @@ pub(crate) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
 pub(crate) const IMAGE_VOLUMES: &str = "compose.corten.dev/image-volumes";
 /// Workload annotation with the settings that the cluster has read from its image.
 pub(crate) const IMAGE_SETTINGS: &str = "compose.corten.dev/image-settings";
+/// Label of the records of an application, which lack the project's label so that no release of `up` prunes them.
+pub(crate) const APPLICATION: &str = "compose.corten.dev/application";
+/// Annotation of a Job that is not part of the current release, and stays only for its log.
+pub(crate) const ROLLED_BACK: &str = "compose.corten.dev/rolled-back";
+/// Prefix of the variables that hold words of a container's commands.
+pub(crate) const HIDDEN_WORD: &str = "CORTEN_WORD_";
+/// The directory of a namespace's repositories that has the copies of other registries' images.
+pub(crate) const COPIED_IMAGES: &str = "corten-copies";
 /// Node label.
 pub(crate) const ARCHITECTURE: &str = "kubernetes.io/arch";
 /// The directory of a namespace's repositories that has the images of its previews.

@@ -161,6 +161,7 @@ pub(super) const SUITES: &[Suite] = &[
         tests: &[(E2E, "ingress::"), ("corten-ingress-controller", "acme::simulation::scenarios::a_year_of")],
         main: &[
             (E2E, "ingress::deploy::the_client"),
+            (E2E, "ingress::deploy::the_cluster_remembers"),
             (E2E, "ingress::deploy::two_dockerfiles"),
             (E2E, "ingress::gateway::canary"),
             (E2E, "ingress::login::a_person"),

@@ -1,4 +1,4 @@
-//! `corten compose` and `deploy` on a machine that may be a node, with its images and its Docker API.
+//! `corten compose`, `deploy` and `app` on a machine that may be a node, with its images and its Docker API.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -114,8 +114,8 @@ impl Images for NodeImages {
             id: image.id,
             pinned,
             digest,
-            architecture: None,
             config,
+            ..LocalImage::default()
         }))
     }
 

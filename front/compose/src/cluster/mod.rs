@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use corten_admin_api::routes::REPOSITORIES;
+use corten_api::api::authentication::v1::SelfSubjectReview;
 use corten_api::api::core::v1::ConfigMap;
 use corten_api::meta::{APIGroupList, APIResourceList, ListMeta, ObjectMeta};
 use corten_client::{Connection, RequestError};
@@ -46,6 +47,7 @@ pub(crate) struct Cluster {
     /// Set once the namespace is known to exist; true if [`Self::ensure_namespace`] has created it.
     is_namespace_new: Arc<OnceCell<bool>>,
     expiry: Arc<OnceCell<Option<Object>>>,
+    user: Arc<OnceCell<String>>,
 }
 
 #[derive(Deserialize)]
@@ -74,7 +76,25 @@ struct ImageLocation {
 impl Cluster {
     pub(crate) fn new(api: Connection, scope: Scope) -> Self {
         let (namespace, project) = (scope.namespace.clone(), scope.project.clone());
-        Self { api, namespace, project, scope, is_namespace_new: Arc::default(), expiry: Arc::default() }
+        Self {
+            api,
+            namespace,
+            project,
+            scope,
+            is_namespace_new: Arc::default(),
+            expiry: Arc::default(),
+            user: Arc::default(),
+        }
+    }
+
+    /// Returns the name under which the server knows the user. It is asked once.
+    pub(crate) async fn user(&self) -> &str {
+        let ask = async || {
+            let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+            let review = self.api.post::<SelfSubjectReview>(path, &SelfSubjectReview::default()).await.ok();
+            review.and_then(|review| review.status?.user_info?.username).unwrap_or_else(|| "unknown".to_owned())
+        };
+        self.user.get_or_init(ask).await
     }
 
     /// Returns the Job whose deletion removes the project, if that is a preview. It is read once.
@@ -159,8 +179,11 @@ impl Cluster {
         params: &ListParams,
     ) -> anyhow::Result<(Vec<Object>, String)> {
         let request = Request::new(kind.path(namespace)).list(params)?;
-        let list: List<Value> =
-            self.api.request(request).await.with_context(|| format!("cannot list {}", kind.plural()))?;
+        let list: List<Value> = match self.api.request(request).await {
+            // A project without a schedule needs no permission for them.
+            Err(error) if kind == Kind::CronJob && error.code() == Some(403) => return Ok(Default::default()),
+            response => response.with_context(|| format!("cannot list {}", kind.plural()))?,
+        };
         let objects = list.items.into_iter().flatten().map(|item| Object::of(kind, item));
         Ok((objects.collect::<anyhow::Result<_>>()?, list.metadata.resource_version.unwrap_or_default()))
     }
@@ -315,7 +338,7 @@ impl Cluster {
         Ok(left)
     }
 
-    /// Deletes Deployments and Jobs, and waits for their pods. Returns those that are left behind.
+    /// Deletes workloads, and waits for their pods. Returns those that are left behind.
     pub(crate) async fn delete_workloads(&self, workloads: &[&Object]) -> anyhow::Result<Vec<Object>> {
         for workload in workloads {
             self.delete(workload).await?;

@@ -1,10 +1,13 @@
 //! `build`.
 
+use std::collections::BTreeMap;
+
 use anyhow::ensure;
 use clap::Args;
 
 use super::up::build;
-use super::{Invocation, warn};
+use super::up::images::built;
+use super::{Invocation, Opened, warn};
 use crate::object::Kind;
 
 #[derive(Args)]
@@ -27,7 +30,8 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let project = invocation.load(&arguments.services)?.prepare()?;
+    let Opened { project, cluster, connection, application } = invocation.open(&arguments.services, None).await?;
+    let project = project.prepare()?;
     warn(&project.warnings);
     let mut args = Vec::new();
     for argument in &arguments.build_arg {
@@ -43,15 +47,23 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         eprintln!("warning: no service has a `build` section");
         return Ok(());
     }
-    let (cluster, connection) = invocation.connect_to(&project.name).await?;
-    let live =
-        if connection.images.is_some() { Vec::new() } else { cluster.list(&[Kind::Deployment, Kind::Job]).await? };
+    let live = if connection.images.is_some() { Vec::new() } else { cluster.list(&Kind::WORKLOADS).await? };
+    let mut references = BTreeMap::new();
     for name in services {
         let mut request = build::request(&project, name, &live)?;
         request.build_args.extend(args.iter().cloned());
         request.no_cache |= arguments.no_cache;
         request.pull |= arguments.pull;
-        build::run(&cluster, &connection, name, &request).await?;
+        let image = match (build::run(&cluster, &connection, name, &request).await?, &connection.images) {
+            (None, Some(images)) => images.find(&project.image(name)).await?,
+            (remote, _) => remote,
+        };
+        references.extend(image.and_then(|image| Some((project.image(name), image.pinned?))));
+    }
+    if (application.is_some() || !live.is_empty())
+        && let Err(error) = built::add(&cluster, &project, references).await
+    {
+        eprintln!("warning: `run` and `up` may need --build to use the new images: {error:#}");
     }
     Ok(())
 }

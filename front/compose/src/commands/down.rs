@@ -6,6 +6,8 @@ use clap::Args;
 use corten_api::meta::ObjectMeta;
 use kube::api::ListParams;
 
+use super::application::{Application, history};
+use super::deploy::old_images;
 use super::live::Settings;
 use super::up::{prune, pulled};
 use super::{Invocation, bind_record, stop};
@@ -17,7 +19,7 @@ use crate::translate::claim_name;
 
 #[derive(Args)]
 pub(super) struct Arguments {
-    /// Also delete the project's volumes and their data
+    /// Also delete the project's volumes and their data, and the settings and images of an application
     #[arg(short, long)]
     volumes: bool,
     /// Remove services that are no longer in the file, which `down` always does
@@ -31,50 +33,80 @@ pub(super) struct Arguments {
     services: Vec<String>,
 }
 
+/// What goes with the services of a project.
+pub(super) struct Removal {
+    pub(super) claims: Vec<Object>,
+    pub(super) certificates: Vec<Object>,
+    /// The records that outlast `down` go too, and so do an application's settings and images.
+    pub(super) is_final: bool,
+    pub(super) timeout: Option<u16>,
+}
+
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let (cluster, claims) = if arguments.volumes {
-        let (project, external) = load::external_volumes(invocation.options, &invocation.environment)?;
-        let cluster = invocation.connect_to(&project).await?.0;
-        // The project may have created a volume before the file declared it external.
-        let mut claims = cluster.list(&[Kind::Claim]).await?;
-        claims.retain(|claim| {
-            external.iter().all(|(key, volume)| claim_name(&cluster.scope, key, volume) != claim.name())
-        });
-        (cluster, claims)
-    } else {
-        (invocation.cluster().await?, Vec::new())
-    };
-    let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+    let cluster = invocation.cluster().await?;
+    let mut claims = Vec::new();
+    if arguments.volumes {
+        let application = Application::read_if_allowed(&cluster).await?;
+        let stored = application.and_then(|application| application.definition).map(|it| it.model.external_volumes());
+        // The files of an application may need variables that only the cluster has.
+        let external = match (load::external_volumes(invocation.options, &invocation.environment), stored) {
+            (in_files, Some(stored)) => [in_files.unwrap_or_default(), stored?].concat(),
+            (in_files, None) => in_files?,
+        };
+        claims = own_claims(&cluster, &external).await?;
+    }
     if !arguments.services.is_empty() {
+        let workloads = cluster.list(&Kind::WORKLOADS).await?;
         let ids = invocation.select_existing(&cluster, &workloads, &arguments.services)?;
         return remove_services(arguments, &cluster, &workloads, ids, claims).await;
     }
-    let workloads: Vec<&Object> = workloads.iter().collect();
-    if arguments.volumes {
-        bind_record::delete(&cluster).await?;
-        pulled::write(&cluster, &pulled::Pulled::new()).await?;
+    let removal = Removal { claims, certificates: Vec::new(), is_final: arguments.volumes, timeout: arguments.timeout };
+    remove_project(&cluster, &removal).await
+}
+
+/// Returns the project's claims. It may have created one before its file declared that volume `external`.
+pub(super) async fn own_claims(cluster: &Cluster, external: &[(String, load::Node)]) -> anyhow::Result<Vec<Object>> {
+    let mut claims = cluster.list(&[Kind::Claim]).await?;
+    claims.retain(|claim| external.iter().all(|(key, volume)| claim_name(&cluster.scope, key, volume) != claim.name()));
+    Ok(claims)
+}
+
+pub(super) async fn remove_project(cluster: &Cluster, removal: &Removal) -> anyhow::Result<()> {
+    let (workloads, application) =
+        tokio::try_join!(cluster.list(&Kind::WORKLOADS), Application::read_if_allowed(cluster))?;
+    let (workloads, claims) = (Vec::from_iter(&workloads), &removal.claims);
+    let mut images = BTreeSet::new();
+    if removal.is_final {
+        if let Some(application) = &application {
+            images = old_images::built_by(cluster, application).await?;
+        }
+        bind_record::delete(cluster).await?;
+        pulled::write(cluster, &pulled::Pulled::new()).await?;
     } else {
-        bind_record::update(&cluster, &workloads).await?;
+        bind_record::update(cluster, &workloads).await?;
     }
-    super::deploy::lock::clear(&cluster).await?;
+    super::deploy::lock::clear(cluster).await?;
     let params = ListParams::default().labels(&format!("{}={},{}", names::PROJECT, cluster.project, names::ONE_OFF));
     for job in cluster.select(Kind::Job, &params).await? {
         cluster.delete(&job).await?;
     }
     for pod in cluster.list(&[Kind::Pod]).await?.iter().filter(|pod| pods::is_one_off(pod, &[])) {
-        stop::delete_pod(&cluster, pod, arguments.timeout).await?;
+        stop::delete_pod(cluster, pod, removal.timeout).await?;
     }
     let mut left = Vec::new();
     for group in stop::order(workloads) {
         for workload in &group {
-            stop::delete_workload(&cluster, workload, arguments.timeout).await?;
+            stop::delete_workload(cluster, workload, removal.timeout).await?;
         }
         left.extend(cluster.delete_workloads(&group).await?);
         group.iter().for_each(|workload| eprintln!("{}: removed", workload.name()));
     }
     let kinds = [Kind::ReplicaSet, Kind::Pod, Kind::Ingress, Kind::Service, Kind::Secret, Kind::ConfigMap];
-    for object in cluster.list(&kinds).await? {
-        cluster.delete(&object).await?;
+    for object in cluster.list(&kinds).await?.iter().chain(&removal.certificates) {
+        cluster.delete(object).await?;
+    }
+    if application.as_ref().is_some_and(|application| application.number > 0) {
+        history::update(cluster, None, &BTreeSet::new()).await?;
     }
     left.extend(cluster.wait_or_leave(|pod| left.iter().all(|known| known.name() != pod.name())).await?);
     if let Some(pod) = left.first() {
@@ -86,17 +118,23 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     for policy in cluster.list(&[Kind::Policy]).await? {
         cluster.delete(&policy).await?;
     }
-    for claim in &claims {
+    for claim in claims {
         cluster.delete(claim).await?;
         eprintln!("volume {}: removed", claim.name());
     }
+    if removal.is_final && application.is_some() {
+        if let Err(error) = old_images::free(cluster, &images).await {
+            eprintln!("warning: cannot delete the application's images: {error:#}");
+        }
+        Application::delete(cluster).await?;
+    }
     let is_deleted = |name: &str| claims.iter().any(|deleted| deleted.name() == name);
-    if arguments.volumes
+    if removal.is_final
         && let Some(expiry) = cluster.expiry().await?
     {
         cluster.delete(expiry).await?;
     }
-    remove_namespace(&cluster, is_deleted).await?;
+    remove_namespace(cluster, is_deleted).await?;
     cluster.wait_until_gone(Kind::Claim, |claim| is_deleted(claim.name())).await
 }
 

@@ -10,7 +10,7 @@ use super::stdio;
 use crate::cluster::Cluster;
 use crate::object::{Kind, Object, pods};
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(super) struct Arguments {
     /// Do not allocate a terminal [default: allocate one if input and output are terminals]
     #[arg(short = 'T', long, alias = "no-TTY")]
@@ -38,8 +38,19 @@ pub(super) struct Arguments {
     words: Vec<String>,
 }
 
+impl Arguments {
+    pub(super) fn words(&self) -> &[String] {
+        &self.words
+    }
+
+    pub(super) fn with_words(&self, words: Vec<String>) -> Self {
+        Self { words, ..self.clone() }
+    }
+}
+
 pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Result<ExitCode> {
     let (service, command) = arguments.words.split_at(1);
+    ensure!(!command.is_empty(), "name a command to run in {}", service[0]);
     let replicas = replicas(cluster, &service[0], arguments.index).await?;
     let pod = replicas.iter().find(|pod| pods::is_ready(pod)).unwrap_or(&replicas[0]);
     let user = arguments.user.as_deref().filter(|user| !user.is_empty() && !runs_as(pod, user));

@@ -30,6 +30,8 @@ pub(super) struct Settings {
     is_stateless: bool,
     must_complete: bool,
     restarts: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) may_exit: bool,
     health_timeout_seconds: Option<u64>,
     depends_on: Vec<Dependency>,
     /// The LoadBalancer Services that `stop` has deleted to free their ports.
@@ -46,6 +48,7 @@ impl Settings {
             is_stateless: workload.is_stateless,
             must_complete: workload.must_complete,
             restarts: workload.restarts,
+            may_exit: workload.may_exit,
             health_timeout_seconds: workload.health_timeout.map(|timeout| timeout.as_secs()),
             depends_on: workload.dependencies.clone(),
             released: Vec::new(),
@@ -81,14 +84,19 @@ impl Settings {
     }
 }
 
-/// Returns the project's workloads and their network objects.
+/// Returns whether a Job is left from a release that was rolled back, and so must not run again.
+pub(super) fn is_rolled_back(object: &Object) -> bool {
+    !object.annotation(names::ROLLED_BACK).is_empty()
+}
+
+/// Returns the workloads of the project's release, and their network objects.
 pub(super) async fn objects(cluster: &Cluster) -> anyhow::Result<Vec<Object>> {
-    let mut objects = cluster.list(&[&[Kind::Deployment, Kind::Job][..], &NETWORK_KINDS].concat()).await?;
-    objects.retain(|object| !object.is_terminating());
+    let mut objects = cluster.list(&[&Kind::WORKLOADS[..], &NETWORK_KINDS].concat()).await?;
+    objects.retain(|object| !object.is_terminating() && !is_rolled_back(object));
     Ok(objects)
 }
 
-/// Returns the Deployment or Job of a service.
+/// Returns the workload of a service.
 pub(super) fn workload_of<'a>(workloads: &'a [Object], service: &str) -> Option<&'a Object> {
     workloads.iter().find(|workload| pods::is_of(workload, service))
 }
@@ -103,6 +111,7 @@ pub(super) fn manifests(cluster: &Cluster, objects: &[Object]) -> anyhow::Result
         workloads: sort(workloads.collect::<anyhow::Result<_>>()?),
         external: Vec::new(),
         networks: Vec::new(),
+        routes: Vec::new(),
         warnings: Vec::new(),
     })
 }
@@ -114,6 +123,8 @@ fn workload(live: &Object, objects: &[Object]) -> anyhow::Result<Workload> {
         let spec = &mut object["spec"];
         if live.kind() == Kind::Job {
             spec["suspend"].take();
+        } else if live.kind() == Kind::CronJob {
+            spec["suspend"] = json!(false);
         } else {
             (spec["replicas"], spec["strategy"]) = (json!(settings.replicas), settings.strategy.clone());
         }
@@ -137,6 +148,7 @@ fn workload(live: &Object, objects: &[Object]) -> anyhow::Result<Workload> {
         is_stateless: settings.is_stateless,
         must_complete: settings.must_complete,
         restarts: settings.restarts,
+        may_exit: settings.may_exit,
         health_timeout: settings.health_timeout_seconds.map(Duration::from_secs),
         dependencies: settings.depends_on,
         fills: Vec::new(),
@@ -203,6 +215,9 @@ pub(super) fn revision(object: &Object) -> &str {
 pub(super) fn has_finished<'a>(workload: &Object, parts: impl IntoIterator<Item = &'a Object>) -> bool {
     if workload.kind() == Kind::Job {
         return workload.condition("Complete").or(workload.condition("Failed")).is_some();
+    }
+    if workload.kind() == Kind::CronJob {
+        return false;
     }
     let mut own = parts.into_iter().filter(|part| pods::belongs_to(part, workload.name()) && !part.is_terminating());
     let has_finished_pods = |set: &Object| {

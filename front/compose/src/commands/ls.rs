@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::Invocation;
 use super::ps::{Format, print_table};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, concurrently};
 use crate::names;
 use crate::object::{Kind, Object, pods};
 
@@ -26,19 +26,8 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let api = invocation.host.connect().await?.api;
-    let namespace = invocation.options.namespace.as_deref();
-    let own = crate::load::project_name(invocation.options, &invocation.environment);
-    let cluster = Cluster::locate(&api, own.as_deref().unwrap_or(api.client.default_namespace()), namespace).await?;
-    let objects = match search(&cluster, namespace).await {
-        Ok(objects) => objects,
-        Err(error) => {
-            // The user may be confined to a namespace.
-            let objects = search(&cluster, Some(&cluster.namespace)).await.map_err(|_| error)?;
-            eprintln!("warning: only the namespace {} is listed, because you may not list all", cluster.namespace);
-            objects
-        }
-    };
+    let selector = format!("{},{}", names::PROJECT, names::SERVICE);
+    let objects = visible(invocation, &[Kind::Deployment, Kind::Job, Kind::Pod].map(|kind| (kind, &*selector))).await?;
     let mut projects = BTreeMap::<(&str, &str), BTreeMap<&str, usize>>::new();
     for object in objects.iter().filter(|object| !object.is_terminating()) {
         let key = (object.label(names::PROJECT), object.namespace());
@@ -71,11 +60,24 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     Ok(())
 }
 
-async fn search(cluster: &Cluster, namespace: Option<&str>) -> anyhow::Result<Vec<Object>> {
-    let params = ListParams::default().labels(&format!("{},{}", names::PROJECT, names::SERVICE));
-    let mut objects = Vec::new();
-    for kind in [Kind::Deployment, Kind::Job, Kind::Pod] {
-        objects.extend(cluster.search(kind, namespace, &params).await?.0);
-    }
+/// Lists the objects of these kinds and label selectors in the namespace of `-n`, or else in all that the user may read.
+pub(super) async fn visible(invocation: &Invocation<'_>, selections: &[(Kind, &str)]) -> anyhow::Result<Vec<Object>> {
+    let api = invocation.host.connect().await?.api;
+    let namespace = invocation.options.namespace.as_deref();
+    let own = crate::load::project_name(invocation.options, &invocation.environment);
+    let cluster = Cluster::locate(&api, own.as_deref().unwrap_or(api.client.default_namespace()), namespace).await?;
+    let search = async |namespace: Option<&str>| {
+        let list = async |(kind, selector): &(Kind, &str)| {
+            Ok(cluster.search(*kind, namespace, &ListParams::default().labels(selector)).await?.0)
+        };
+        anyhow::Ok(concurrently(selections.iter().map(list)).await?.concat())
+    };
+    let error = match search(namespace).await {
+        Ok(objects) => return Ok(objects),
+        Err(error) => error,
+    };
+    // The user may be confined to a namespace.
+    let objects = search(Some(&cluster.namespace)).await.map_err(|_| error)?;
+    eprintln!("warning: only the namespace {} is listed, because you may not list all", cluster.namespace);
     Ok(objects)
 }

@@ -1,5 +1,7 @@
 //! The command line, with one file per command. The steps of `up` are in `up/`.
 
+pub(crate) mod app;
+mod application;
 mod bind_record;
 mod build;
 mod convert;
@@ -11,6 +13,7 @@ mod live;
 mod logs;
 mod ls;
 mod one_off;
+mod packed;
 mod port;
 mod ps;
 mod pull;
@@ -33,6 +36,7 @@ use async_trait::async_trait;
 use clap::{Args, Subcommand};
 use corten_platform::Signals;
 
+use self::application::Application;
 use crate::cluster::Cluster;
 use crate::images::{Images, Registries};
 use crate::load::{self, Environment};
@@ -137,11 +141,17 @@ pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
         match &arguments.command {
             Command::Up(arguments) => Box::pin(up::run(arguments, &context)).await?,
             Command::Down(arguments) => Box::pin(down::run(arguments, &context)).await?,
-            Command::Rollback(arguments) => Box::pin(rollback::run(arguments, &context)).await?,
+            Command::Rollback(arguments) => {
+                let (cluster, connection) = context.connect().await?;
+                Box::pin(rollback::run(arguments, rollback::Jobs::Run, &cluster, &connection)).await?;
+            }
             Command::Run(arguments) => return Box::pin(run::run(arguments, &context)).await,
             Command::Start(arguments) => Box::pin(start::start(arguments, &context)).await?,
             Command::Stop(arguments) => Box::pin(stop::run(arguments, &context)).await?,
-            Command::Restart(arguments) => Box::pin(start::restart(arguments, &context)).await?,
+            Command::Restart(arguments) => {
+                let (cluster, connection) = context.connect().await?;
+                Box::pin(start::restart(arguments, &cluster, &connection)).await?;
+            }
             Command::Rm(arguments) => Box::pin(rm::run(arguments, &context)).await?,
             Command::Pull(arguments) => Box::pin(pull::run(arguments, &context)).await?,
             Command::Build(arguments) => Box::pin(build::run(arguments, &context)).await?,
@@ -165,6 +175,15 @@ struct Invocation<'a> {
     host: &'a dyn Host,
 }
 
+/// A project from this machine's files, and its place in the cluster.
+struct Opened {
+    project: load::Project,
+    cluster: Cluster,
+    connection: Connection,
+    /// The application, whose settings the project has, if `deploy` or `app` has made it one.
+    application: Option<Application>,
+}
+
 impl<'a> Invocation<'a> {
     fn new(options: &'a load::Options, host: &'a dyn Host) -> anyhow::Result<Self> {
         let directory = std::env::current_dir().context("cannot read the working directory")?;
@@ -174,11 +193,45 @@ impl<'a> Invocation<'a> {
         let variables = defaults.filter(|_| cfg!(windows)).chain(std::env::vars_os());
         let variables =
             variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        Ok(Self { options, environment: Environment { directory, variables: variables.collect() }, host })
+        Ok(Self {
+            options,
+            environment: Environment { directory, variables: variables.collect(), ..Environment::default() },
+            host,
+        })
     }
 
     fn load(&self, services: &[String]) -> anyhow::Result<load::Project> {
         load::load(self.options, &self.environment, services)
+    }
+
+    /// Returns the project's name. Without default files it is that of the directory, because an application may
+    /// remember others.
+    fn application_name(&self) -> anyhow::Result<String> {
+        match load::project_name(self.options, &self.environment) {
+            Err(error) if load::is_no_file(&error) => {
+                load::directory_name(self.options, &self.environment).or(Err(error))
+            }
+            result => result,
+        }
+    }
+
+    /// Connects, and loads the files for `selection` with a last override file.
+    async fn open(&self, selection: &[String], overrides: Option<&str>) -> anyhow::Result<Opened> {
+        let (options, environment, name) = (self.options, &self.environment, &self.application_name()?);
+        let load = || load::load_with(options, environment, selection, overrides);
+        let (cluster, mut connection) = match Box::pin(self.connect_to(name)).await {
+            // A mistake in the files is reported without a cluster too.
+            Err(error) => return Err(load().and_then(load::Project::prepare).err().unwrap_or(error)),
+            Ok(connected) => connected,
+        };
+        let Some(mut application) = Application::read_if_allowed(&cluster).await? else {
+            return Ok(Opened { project: load()?, cluster, connection, application: None });
+        };
+        connection.node.take_if(|_| application.settings.options.is_preview);
+        let request = application::Request { options, environment, name, dockerfile: None, selection, overrides };
+        let mut project = application.read_files(&request)?;
+        application.configure(&mut project)?;
+        Ok(Opened { project, cluster, connection, application: Some(application) })
     }
 
     async fn connect(&self) -> anyhow::Result<(Cluster, Connection)> {
@@ -216,7 +269,7 @@ async fn require_services(cluster: &Cluster, services: &[String]) -> anyhow::Res
     if services.is_empty() {
         return Ok(());
     }
-    let objects = cluster.list(&[Kind::Deployment, Kind::Job, Kind::Pod]).await?;
+    let objects = cluster.list(&[&Kind::WORKLOADS[..], &[Kind::Pod]].concat()).await?;
     let mut services = services.to_vec();
     services.retain(|service| !objects.iter().any(|pod| pods::is_one_off(pod, std::slice::from_ref(service))));
     live::select(cluster, &objects, &services).map(drop)

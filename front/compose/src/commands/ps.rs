@@ -72,11 +72,7 @@ pub(super) async fn run(arguments: &Arguments, cluster: &Cluster) -> anyhow::Res
         pods::is_selected(pod, &arguments.services) || (arguments.all && pods::is_one_off(pod, &arguments.services))
     };
     let mut rows: Vec<Row<'_>> = pods.iter().filter(is_shown).map(|pod| row(pod, &services)).collect();
-    let workloads = if arguments.all && !arguments.quiet {
-        cluster.list(&[Kind::Deployment, Kind::Job]).await?
-    } else {
-        Vec::new()
-    };
+    let workloads = if arguments.all && !arguments.quiet { cluster.list(&Kind::WORKLOADS).await? } else { Vec::new() };
     // A stopped service has no pod.
     let stopped = workloads.iter().filter(|workload| {
         workload.is_stopped()

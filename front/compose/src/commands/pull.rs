@@ -5,7 +5,7 @@ use clap::Args;
 
 use super::up::images::Resolver;
 use super::up::pulled;
-use super::{Invocation, warn};
+use super::{Invocation, Opened, warn};
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -27,9 +27,8 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let project = invocation.load(&arguments.services)?;
+    let Opened { project, cluster, connection, .. } = invocation.open(&arguments.services, None).await?;
     warn(&project.warnings);
-    let (cluster, connection) = invocation.connect_to(&project.name).await?;
     let mut resolver = Resolver::new(&project, &cluster, &connection, false).await?;
     resolver.is_quiet = arguments.quiet;
     let mut failed = Vec::new();

@@ -5,21 +5,18 @@
 //! the services' variables. It refers to secrets and configs by their names, which change with their content.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
 
 use anyhow::{Context, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use corten_api::api::core::v1::Secret;
 use corten_base::{Clock, Timestamp};
 use corten_client::status_code;
-use flate2::Compression;
-use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
 use kube::api::ListParams;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::application::{Application, history};
 use super::live;
+use super::packed;
 use super::up::revision;
 use crate::cluster::{Cluster, RECHECK, refusals};
 use crate::object::{Kind, Object, pods, text};
@@ -29,9 +26,7 @@ const PREFIX: &str = "compose-release-";
 const KEY: &str = "release.json.gz";
 const PENDING: &str = "compose.corten.dev/pending";
 const VERSION: u32 = 1;
-const MAX_RELEASES: usize = 3;
-/// Limit for a record before compression. After it, the limit is the 1 MiB of a Secret.
-const MAX_BYTES: u64 = 32 << 20;
+const MAX_RELEASES: usize = 5;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Release {
@@ -40,11 +35,14 @@ pub(super) struct Release {
     pub(super) time: Timestamp,
     /// The workloads, Services, policies and Ingresses.
     pub(super) objects: Vec<Object>,
+    /// The record that the project had as an application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) application: Option<Application>,
 }
 
 impl Release {
     pub(super) fn new(objects: Vec<Object>) -> Self {
-        Self { version: VERSION, time: Clock::system().now(), objects }
+        Self { version: VERSION, time: Clock::system().now(), objects, application: None }
     }
 }
 
@@ -59,7 +57,8 @@ pub(super) fn is_record(object: &Object) -> bool {
 
 /// Records the project's current release, unless an `up` has failed since the last record. Returns the new record.
 pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<Option<Object>> {
-    let (records, objects) = tokio::try_join!(records(cluster), live::objects(cluster))?;
+    let (records, objects, application) =
+        tokio::try_join!(records(cluster), live::objects(cluster), Application::read(cluster))?;
     if records.last().is_some_and(is_pending) {
         return Ok(None);
     }
@@ -68,7 +67,12 @@ pub(super) async fn begin(cluster: &Cluster) -> anyhow::Result<Option<Object>> {
         return Ok(None);
     }
     let name = format!("{}{}", cluster.scope.record(PREFIX), records.last().map_or(0, number).saturating_add(1));
-    let refusal = match encode(&Release::new(objects)) {
+    let mut release = Release { application, ..Release::new(objects) };
+    if packed::encode(&release).is_err() {
+        // A rollback needs only the objects and the settings.
+        release.application.iter_mut().for_each(|application| application.definition = None);
+    }
+    let refusal = match packed::encode(&release) {
         Ok(data) => {
             let body = json!({"metadata": {"annotations": {PENDING: "true"}}, "type": TYPE, "data": {KEY: data}});
             match store(cluster, &cluster.object(Kind::Secret, &name, body)?, records.first()).await {
@@ -105,22 +109,62 @@ pub(super) async fn is_current(cluster: &Cluster, release: &Release) -> anyhow::
     Ok(identity(cluster, &release.objects).is_ok_and(|old| old == current))
 }
 
-/// Ends what [`begin`] has started. The record is dropped if the release is still the same. Returns whether an older
-/// one was deleted.
-pub(super) async fn commit(cluster: &Cluster) -> anyhow::Result<bool> {
+/// Ends what [`begin`] has started, and stores the `application`. The record is dropped if the release is still the
+/// same. Returns whether an older one was deleted.
+pub(super) async fn commit(cluster: &Cluster, application: Option<Application>, change: &str) -> anyhow::Result<bool> {
     let records = records(cluster).await?;
-    let Some(record) = records.last().filter(|record| is_pending(record)) else { return Ok(false) };
-    if let Ok(release) = decode(record)
-        && is_current(cluster, &release).await?
+    let pending = records.last().filter(|record| is_pending(record));
+    let before = pending.and_then(|record| decode(record).ok());
+    // After an update of some services, the record is the earlier one, and only gets a new number.
+    let application = match application {
+        None if before.as_ref().is_some_and(|it| it.application.is_some()) => Application::read(cluster).await?,
+        application => application,
+    };
+    if let Some((record, before)) = pending.zip(before)
+        && before.application.as_ref().map(|it| &it.settings) == application.as_ref().map(|it| &it.settings)
+        && is_current(cluster, &before).await?
     {
+        if let Some(application) = application {
+            application.write(cluster).await?;
+        }
         return cluster.delete(record).await.map(|()| false);
     }
-    cluster.merge(record, &json!({"metadata": {"annotations": {PENDING: null}}})).await?;
-    let excess = &records[..records.len().saturating_sub(MAX_RELEASES)];
+    let (excess, kept) = records.split_at(records.len().saturating_sub(MAX_RELEASES));
+    if let Some(application) = application {
+        announce(cluster, application, change, kept).await?;
+    }
+    if let Some(record) = pending {
+        cluster.merge(record, &json!({"metadata": {"annotations": {PENDING: null}}})).await?;
+    }
     for record in excess {
         cluster.delete(record).await?;
     }
     Ok(!excess.is_empty())
+}
+
+/// Stores an application with the next number, and adds that release to the history. `records` are those that remain.
+pub(super) async fn announce(
+    cluster: &Cluster,
+    mut application: Application,
+    change: &str,
+    records: &[Object],
+) -> anyhow::Result<()> {
+    application.number += 1;
+    match application.write(cluster).await {
+        // Deployments worked without it.
+        Err(error) if application.resource_version.is_none() && refusals::is_over_quota(&format!("{error:#}")) => {
+            eprintln!("warning: the next deployment needs the options again: {error:#}");
+            return Ok(());
+        }
+        result => result?,
+    }
+    let (number, time, author) = (application.number, Clock::system().now(), cluster.user().await.to_owned());
+    let entry = history::Entry { number, time, author, change: change.to_owned(), restorable: false };
+    let restorable = records.iter().filter_map(|record| Some(decode(record).ok()?.application?.number)).collect();
+    if let Err(error) = history::update(cluster, Some(entry), &restorable).await {
+        eprintln!("warning: cannot add release {number} to the history: {error:#}");
+    }
+    Ok(())
 }
 
 /// Returns the previous release, and its Secret.
@@ -151,7 +195,14 @@ pub(super) fn identity(cluster: &Cluster, objects: &[Object]) -> anyhow::Result<
     let network = manifests.workloads.iter().flat_map(|workload| &workload.network).chain(&manifests.shared);
     let network = network.map(|object| json!([object.kind().name(), object.name(), object.spec_json()]));
     let workloads = manifests.workloads.iter().map(|workload| {
-        json!([workload.object.kind().name(), workload.id, revision::hash(&workload.revision), workload.replicas])
+        let schedule = workload.object.schedule().map(|spec| (&spec.schedule, &spec.time_zone));
+        json!([
+            workload.object.kind().name(),
+            workload.id,
+            revision::hash(&workload.revision),
+            workload.replicas,
+            schedule
+        ])
     });
     Ok(network
         .chain(workloads)
@@ -163,7 +214,7 @@ pub(super) fn identity(cluster: &Cluster, objects: &[Object]) -> anyhow::Result<
 }
 
 /// Returns the records, oldest first.
-async fn records(cluster: &Cluster) -> anyhow::Result<Vec<Object>> {
+pub(super) async fn records(cluster: &Cluster) -> anyhow::Result<Vec<Object>> {
     let mut records = cluster.list(&[Kind::Secret]).await?;
     records.retain(is_record);
     records.sort_by_key(number);
@@ -178,25 +229,9 @@ pub(super) fn is_pending(record: &Object) -> bool {
     !record.annotation(PENDING).is_empty()
 }
 
-fn encode(release: &Release) -> anyhow::Result<String> {
-    let bytes = serde_json::to_vec(release)?;
-    ensure!(bytes.len() as u64 <= MAX_BYTES, "it is larger than {} MiB", MAX_BYTES >> 20);
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    encoder.write_all(&bytes)?;
-    Ok(BASE64_STANDARD.encode(encoder.finish()?))
-}
-
-fn decode(record: &Object) -> anyhow::Result<Release> {
-    #[derive(Deserialize)]
-    struct Header {
-        version: u32,
-    }
+pub(super) fn decode(record: &Object) -> anyhow::Result<Release> {
     let read = || {
-        let mut bytes = Vec::new();
-        GzDecoder::new(record.secret_data(KEY)).take(MAX_BYTES).read_to_end(&mut bytes)?;
-        let Header { version } = serde_json::from_slice(&bytes)?;
-        ensure!(version == VERSION, "its format {version} needs a later corten");
-        let release: Release = serde_json::from_slice(&bytes)?;
+        let release: Release = packed::decode(record.secret_data(KEY), VERSION)?;
         ensure!(release.objects.iter().all(is_recorded), "it has an object of an unexpected kind");
         Ok(release)
     };
@@ -211,7 +246,7 @@ mod tests {
     fn only_records_of_this_format_are_read() {
         let read = |version, kind: &str| {
             let objects = vec![Object::new(json!({"kind": kind})).unwrap()];
-            let data = encode(&Release { version, time: Timestamp::UNIX_EPOCH, objects }).unwrap();
+            let data = packed::encode(&Release { version, ..Release::new(objects) }).unwrap();
             let record = Object::new(json!({"kind": "Secret", "data": {KEY: data}})).unwrap();
             decode(&record).map(|release| release.objects.len()).map_err(|error| error.root_cause().to_string())
         };

@@ -24,7 +24,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     if let Err(error) = super::require_services(cluster, &arguments.services).await {
         invocation.load(&arguments.services).map_err(|_| error)?;
     }
-    let workloads = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+    let workloads = cluster.list(&Kind::WORKLOADS).await?;
     let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
     let parts: Vec<&Object> = parts.iter().collect();
     let one_offs: Vec<&Object> = parts

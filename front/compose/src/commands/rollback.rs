@@ -3,54 +3,101 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
+use serde_json::json;
 
+use super::application::Application;
 use super::up::credentials::Credentials;
 use super::up::revision::{self, Restarts};
 use super::up::rollout::{Rollout, Until};
 use super::up::{preflight, probe, prune};
-use super::{Connection, Invocation, bind_record, live, release, wait_timeout};
+use super::{Connection, bind_record, live, release, wait_timeout};
 use crate::cluster::{Cluster, refusals};
+use crate::names;
 use crate::object::{Kind, Object, pods};
 use crate::translate::{Manifests, Workload};
 
 #[derive(Args)]
 pub(super) struct Arguments {
+    /// Number of the release, from `corten app releases` [default: the previous one]
+    #[arg(value_name = "RELEASE")]
+    number: Option<u64>,
+    /// Whether the release's migrations and other Jobs that services wait for run again [default: run for `compose`,
+    /// skip for `app`]
+    #[arg(long, value_enum, value_name = "WHETHER")]
+    jobs: Option<Jobs>,
     /// Time limit for the services to start
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u32>,
 }
 
-pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let (cluster, connection) = invocation.connect().await?;
-    let (release, record) = release::previous(&cluster).await?.with_context(|| {
-        format!(
-            "project {} has no previous release: `up` stores one when it changes a running project",
-            cluster.project
-        )
-    })?;
-    Box::pin(restore(&cluster, &connection, &release, Some(&record), Jobs::Run, wait_timeout(arguments.wait_timeout)))
-        .await
-}
-
-/// Whether the Jobs that services wait for run again. An old migration may refuse the new schema.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// What happens to the Jobs that services wait for. An old migration may refuse the new schema, or undo it.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Jobs {
+    /// Run them; a failure is a warning
     Run,
+    /// Leave them alone
     Skip,
 }
 
-/// Rolls a release out, and deletes its record.
+pub(super) async fn run(
+    arguments: &Arguments,
+    jobs: Jobs,
+    cluster: &Cluster,
+    connection: &Connection,
+) -> anyhow::Result<()> {
+    let (records, current) = tokio::try_join!(release::records(cluster), Application::read(cluster))?;
+    let number_of = |record: &Object| Some(release::decode(record).ok()?.application?.number);
+    let index = match arguments.number {
+        Some(number) => records.iter().rposition(|record| number_of(record) == Some(number)).with_context(|| {
+            format!("cannot return to release {number}: `corten app releases` marks those that are stored")
+        })?,
+        None => records.len().checked_sub(1).with_context(|| {
+            format!("project {} has no previous release: one is stored when a running project changes", cluster.project)
+        })?,
+    };
+    let (kept, undone) = records.split_at(index);
+    let mut release = release::decode(&undone[0])?;
+    let (jobs, timeout) = (arguments.jobs.unwrap_or(jobs), wait_timeout(arguments.wait_timeout));
+    let manifests = Box::pin(restore(cluster, connection, &release, jobs, timeout)).await?;
+    if let Some(current) = current {
+        // A release from before the project was an application has no settings of its own.
+        let restored = release.application.take();
+        let change = restored.as_ref().map_or_else(|| "rollback".to_owned(), |it| format!("rollback to {}", it.number));
+        let (settings, definition) =
+            restored.map_or((current.settings.clone(), None), |it| (it.settings, it.definition));
+        let differences = settings.differences(&current.settings);
+        if !differences.is_empty() {
+            eprintln!("these settings are as they were then: {}", differences.join(", "));
+        }
+        release::announce(cluster, current.with(settings, definition), &change, kept).await?;
+    }
+    finish(cluster, connection, &manifests, undone).await
+}
+
+/// Deletes the records of the releases that have been undone, and what only these needed.
+pub(super) async fn finish(
+    cluster: &Cluster,
+    connection: &Connection,
+    manifests: &Manifests,
+    records: &[Object],
+) -> anyhow::Result<()> {
+    for record in records {
+        cluster.delete(record).await?;
+    }
+    prune::prune(cluster, &*connection.registries, manifests).await
+}
+
+/// Rolls a release out, and returns the manifests that it has applied.
 pub(super) async fn restore(
     cluster: &Cluster,
     connection: &Connection,
     release: &release::Release,
-    record: Option<&Object>,
     jobs: Jobs,
     timeout: Option<Duration>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Manifests> {
     let mut manifests = live::manifests(cluster, &release.objects)?;
-    let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+    let live = cluster.list(&Kind::WORKLOADS).await?;
     let is_new = |object: &&Object| manifests.workloads.iter().all(|workload| workload.id != object.name());
     let removed: Vec<&Object> = live.iter().filter(is_new).collect();
     let is_same = |workload: &Workload, object: &Object| {
@@ -61,7 +108,9 @@ pub(super) async fn restore(
         let is_stopped = |objects: &[Object]| objects.iter().any(|old| is_same(workload, old) && old.is_stopped());
         !(is_stopped(&live) && is_stopped(&release.objects))
     });
-    manifests.workloads.retain(|workload| !(jobs == Jobs::Skip && workload.is_job() && workload.must_complete));
+    let is_awaited = |workload: &Workload| workload.is_job() && workload.must_complete;
+    let awaited = Vec::from_iter(manifests.workloads.iter().filter(|workload| is_awaited(workload)).cloned());
+    manifests.workloads.retain(|workload| !(jobs == Jobs::Skip && is_awaited(workload)));
     check_mounts(cluster, &manifests).await?;
     // Volumes keep their class and size.
     super::up::claims::align(cluster, &mut manifests).await?;
@@ -82,11 +131,25 @@ pub(super) async fn restore(
     for object in &manifests.shared {
         cluster.apply(object).await?;
     }
-    Rollout::start(cluster, &manifests).await?.run(Until::Done, timeout).await?;
-    if let Some(record) = record {
-        cluster.delete(record).await?;
+    let mut rollout = Rollout::start(cluster, &manifests).await?;
+    rollout.ignores_failed_jobs = true;
+    rollout.run(Until::Done, timeout).await?;
+    for job in cluster.list(&[Kind::Job]).await? {
+        let Some(workload) = awaited.iter().find(|workload| workload.id == job.name()) else { continue };
+        let has_failed = job.condition("Failed").is_some();
+        if has_failed || !is_same(workload, &job) {
+            cluster.merge(&job, &json!({"metadata": {"annotations": {names::ROLLED_BACK: "true"}}})).await?;
+        }
+        if jobs == Jobs::Skip {
+            eprintln!("{}: not run again, so the data stays as it is", workload.name);
+        } else if has_failed {
+            let name = &workload.name;
+            eprintln!(
+                "warning: {name} failed, as a migration does that finds a newer schema; `logs {name}` has its output"
+            );
+        }
     }
-    prune::prune(cluster, &*connection.registries, &manifests).await
+    Ok(manifests)
 }
 
 /// Checks that the image of a service has not been pruned.

@@ -10,13 +10,16 @@ use corten_base::Random;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
+use super::application::Application;
+use super::deploy::project::pairs;
 use super::up::plan::{Plan, Request};
 use super::up::rollout::Until;
+use super::up::stored::Purpose;
 use super::up::{binds, fill, images, preflight, progress};
-use super::{Invocation, Signals, logs, one_off, stdio, warn};
+use super::{Connection, Invocation, Opened, Signals, logs, one_off, stdio, warn};
 use crate::cluster::{Cluster, Watcher};
 use crate::json::container_mut;
-use crate::load::{self, Environment};
+use crate::load::Environment;
 use crate::names;
 use crate::object::{Kind, Object, pods, text};
 use crate::paths::{is_path, split_mount};
@@ -24,14 +27,39 @@ use crate::paths::{is_path, split_mount};
 /// The exit code of a shell whose command was interrupted.
 const INTERRUPTED: u8 = 130;
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub(super) struct Arguments {
-    /// Start the container and print its name, instead of attaching to it
-    #[arg(short, long)]
-    detach: bool,
     /// Remove the container when it exits
     #[arg(long)]
     rm: bool,
+    /// Mount a volume or a path of this machine; repeatable
+    #[arg(short, long, value_name = "SOURCE:TARGET[:OPTIONS]")]
+    volume: Vec<String>,
+    /// Publish a port; repeatable
+    #[arg(short, long, value_name = "[ADDRESS:]PORT:TARGET[/PROTOCOL]")]
+    publish: Vec<String>,
+    /// Publish the service's ports
+    #[arg(short = 'P', long, conflicts_with = "publish")]
+    service_ports: bool,
+    /// Do not start the service's dependencies
+    #[arg(long)]
+    no_deps: bool,
+    /// Remove services that are no longer in the file
+    #[arg(long)]
+    remove_orphans: bool,
+    #[command(flatten)]
+    images: images::Options,
+    #[command(flatten)]
+    container: Container,
+}
+
+/// The options that need no files.
+#[derive(Args, Clone, Default)]
+#[group(skip)]
+pub(super) struct Container {
+    /// Start the container and print its name, instead of attaching to it
+    #[arg(short, long)]
+    detach: bool,
     /// Do not allocate a terminal [default: allocate one if input and output are terminals]
     #[arg(short = 'T', long, alias = "no-TTY")]
     no_tty: bool,
@@ -54,40 +82,60 @@ pub(super) struct Arguments {
     /// Working directory
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
-    /// Mount a volume or a path of this machine; repeatable
-    #[arg(short, long, value_name = "SOURCE:TARGET[:OPTIONS]")]
-    volume: Vec<String>,
-    /// Publish a port; repeatable
-    #[arg(short, long, value_name = "[ADDRESS:]PORT:TARGET[/PROTOCOL]")]
-    publish: Vec<String>,
-    /// Publish the service's ports
-    #[arg(short = 'P', long, conflicts_with = "publish")]
-    service_ports: bool,
     /// Replace the entrypoint, and drop the service's command
     #[arg(long, value_name = "COMMAND")]
     entrypoint: Option<String>,
-    /// Do not start the service's dependencies
-    #[arg(long)]
-    no_deps: bool,
-    /// Remove services that are no longer in the file
-    #[arg(long)]
-    remove_orphans: bool,
-    #[command(flatten)]
-    images: images::Options,
     /// The service, then a command and its arguments [default: the service's command]
     #[arg(value_names = ["SERVICE", "COMMAND"], num_args = 1.., required = true, trailing_var_arg = true)]
     words: Vec<String>,
 }
 
+impl Container {
+    pub(super) fn words(&self) -> &[String] {
+        &self.words
+    }
+}
+
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<ExitCode> {
-    let services = &arguments.words[..1];
+    let services = &arguments.container.words[..1];
     let overrides = overrides(arguments, &invocation.environment)?;
-    let project =
-        load::load_with(invocation.options, &invocation.environment, services, Some(&overrides))?.prepare()?;
-    let (cluster, connection) = invocation.connect_to(&project.name).await?;
+    let Opened { project, cluster, connection, application } = invocation.open(services, Some(&overrides)).await?;
     let Arguments { images, no_deps, remove_orphans, .. } = *arguments;
-    let request = Request { services, images, no_deps, remove_orphans, is_one_off: true, ..Request::default() };
-    let mut plan = Box::pin(Plan::new(&project, cluster, &connection, &request)).await?;
+    let application = application.as_ref();
+    let request =
+        Request { services, images, no_deps, remove_orphans, application, is_one_off: true, ..Request::default() };
+    let plan = Box::pin(Plan::new(&project.prepare()?, cluster, &connection, &request)).await?;
+    Box::pin(execute(&arguments.container, arguments.rm, plan)).await
+}
+
+/// Runs a container of an application's release, and removes it. `words` start with the service.
+pub(super) async fn stored(
+    container: &Container,
+    words: Vec<String>,
+    application: &Application,
+    cluster: Cluster,
+    connection: &Connection,
+    invocation: &Invocation<'_>,
+) -> anyhow::Result<ExitCode> {
+    let definition = application.definition()?;
+    let name = &words[0];
+    ensure!(definition.images.contains_key(name), "{name} is not a service of the current release");
+    // The variables of this machine are not those of a stored release.
+    let variables = pairs(&invocation.environment.variables, "--env", &container.env)?;
+    let env = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let mut arguments = Arguments { container: Container { words, env, ..container.clone() }, ..Arguments::default() };
+    let words = &mut arguments.container.words;
+    if let Some((service, command)) = application.restore(&[], None)?.release_command_of(&words[0]) {
+        words[0] = service;
+        words.extend(if words.len() == 1 { command } else { Vec::new() });
+    }
+    let overrides = overrides(&arguments, &invocation.environment)?;
+    let purpose = Purpose::OneOff(&arguments.container.words[..1], &overrides);
+    let plan = Box::pin(Plan::stored(application, purpose, cluster, connection)).await?;
+    Box::pin(execute(&arguments.container, true, plan)).await
+}
+
+async fn execute(arguments: &Container, remove: bool, mut plan: Plan) -> anyhow::Result<ExitCode> {
     let mut workload = plan.one_off.take().context("the service is not in the project")?;
     let name = pod_name(&plan.cluster, arguments, &workload.id).await?;
     let ports = one_off::host_ports(&workload)?;
@@ -97,7 +145,9 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let cluster = &plan.cluster;
     let node = plan.target.node.as_deref();
     preflight::check_services(cluster, workload.network.iter(), &[], node.is_some()).await?;
-    warn(&binds::prepare(&mut workload.object, None)?);
+    if !plan.is_stored {
+        warn(&binds::prepare(&mut workload.object, None)?);
+    }
     let pod = one_off::pod(cluster, &workload, &name)?.edited(|pod| one_off::publish(pod, &ports, node))?;
     for policy in one_off::policies(cluster, &workload, &ports)? {
         cluster.apply(&policy).await?;
@@ -108,7 +158,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         Box::pin(fill::fill(cluster, &plan.manifests, &plan.target, workload, live.as_ref())).await?;
     }
     if arguments.detach {
-        return detach(cluster, &pod, arguments.rm).await.map(|()| ExitCode::SUCCESS);
+        return detach(cluster, &pod, remove).await.map(|()| ExitCode::SUCCESS);
     }
     let tty = !arguments.no_tty && stdin().is_terminal() && stdout().is_terminal();
     let pod = pod.annotated(AWAIT_ATTACH_ANNOTATION, "true")?.edited(|pod| {
@@ -127,7 +177,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     {
         bail!("{error:#}; the container keeps running: see `kubectl logs -f {name} -n {}`", cluster.namespace);
     }
-    if arguments.rm || !matches!(result, Ok(Some(_))) {
+    if remove || !matches!(result, Ok(Some(_))) {
         cluster.delete(&pod).await?;
         tokio::select! {
             left = cluster.wait_or_leave(|other| other.name() == name) => drop(left?),
@@ -139,18 +189,19 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
 
 /// Returns the options as an override file.
 fn overrides(arguments: &Arguments, environment: &Environment) -> anyhow::Result<String> {
-    let (service, command) = arguments.words.split_at(1);
+    let container = &arguments.container;
+    let (service, command) = container.words.split_at(1);
     let mut keys = Map::new();
-    if !command.is_empty() || arguments.entrypoint.is_some() {
+    if !command.is_empty() || container.entrypoint.is_some() {
         keys.insert("command".to_owned(), json!(command));
     }
     for (key, value) in
-        [("entrypoint", &arguments.entrypoint), ("user", &arguments.user), ("working_dir", &arguments.workdir)]
+        [("entrypoint", &container.entrypoint), ("user", &container.user), ("working_dir", &container.workdir)]
     {
         keys.extend(value.as_ref().map(|value| (key.to_owned(), json!(value))));
     }
     let mut variables = Map::new();
-    for variable in &arguments.env {
+    for variable in &container.env {
         let (name, value) = variable.split_once('=').map_or((&**variable, None), |(name, value)| (name, Some(value)));
         ensure!(!name.is_empty(), "invalid variable `{variable}`: expected NAME=VALUE");
         variables.insert(name.to_owned(), json!(value));
@@ -181,13 +232,13 @@ fn overrides(arguments: &Arguments, environment: &Environment) -> anyhow::Result
     };
     let fields: String = keys.as_object().into_iter().flatten().map(field).collect();
     Ok(format!(
-        "services:\n  {}:\n    x-corten-ingress: !reset null\n{fields}volumes: {}\n",
+        "services:\n  {}:\n    x-corten-ingress: !reset null\n    x-corten-schedule: !reset null\n{fields}volumes: {}\n",
         json!(service[0]),
         Value::from(volumes)
     ))
 }
 
-async fn pod_name(cluster: &Cluster, arguments: &Arguments, id: &str) -> anyhow::Result<String> {
+async fn pod_name(cluster: &Cluster, arguments: &Container, id: &str) -> anyhow::Result<String> {
     let Some(name) = &arguments.name else {
         return Ok(names::dns_label(&format!("{id}-run-{}", Random::system().suffix(8))));
     };

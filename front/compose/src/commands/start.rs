@@ -8,7 +8,7 @@ use clap::Args;
 use super::up::preflight;
 use super::up::revision::{self, Restarts};
 use super::up::rollout::{Rollout, Until};
-use super::{Invocation, live, stop, wait_timeout};
+use super::{Connection, Invocation, live, stop, wait_timeout};
 use crate::cluster::Cluster;
 use crate::object::{Kind, Object};
 use crate::translate::Manifests;
@@ -26,8 +26,11 @@ pub(super) struct Start {
     services: Vec<String>,
 }
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub(super) struct Restart {
+    /// The command ends once the services are healthy.
+    #[arg(skip)]
+    waits: bool,
     /// Stop the containers first, and give them this time to exit
     #[arg(short, long, value_name = "SECONDS")]
     timeout: Option<u16>,
@@ -37,6 +40,13 @@ pub(super) struct Restart {
     /// Services to restart [default: all]
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
+}
+
+impl Restart {
+    /// Returns the restart of these services, which waits until they are healthy.
+    pub(super) fn waiting(services: Vec<String>) -> Self {
+        Self { waits: true, services, ..Self::default() }
+    }
 }
 
 pub(super) async fn start(arguments: &Start, invocation: &Invocation<'_>) -> anyhow::Result<()> {
@@ -54,21 +64,23 @@ pub(super) async fn start(arguments: &Start, invocation: &Invocation<'_>) -> any
     Rollout::start(&cluster, &manifests).await?.run(until, wait_timeout(arguments.wait_timeout)).await
 }
 
-pub(super) async fn restart(arguments: &Restart, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let (cluster, connection) = invocation.connect().await?;
-    let (mut manifests, ids) = read(&cluster, &arguments.services).await?;
+pub(super) async fn restart(arguments: &Restart, cluster: &Cluster, connection: &Connection) -> anyhow::Result<()> {
+    let (mut manifests, ids) = read(cluster, &arguments.services).await?;
     let mut restarts: Restarts = ids.into_iter().map(|id| (id, "of `restart`")).collect();
     if !arguments.no_deps {
         revision::add_dependents(&manifests.workloads, &mut restarts);
     }
     manifests.workloads.retain(|workload| restarts.contains_key(&workload.id));
-    preflight::check_ports(&cluster, &manifests, &[], connection.node.is_some()).await?;
+    preflight::check_ports(cluster, &manifests, &[], connection.node.is_some()).await?;
     eprintln!("note: the containers are replaced, and lose their logs and their files outside volumes");
     if arguments.timeout.is_some() {
-        stop::stop(&cluster, &restarts.keys().cloned().collect(), arguments.timeout).await?;
+        stop::stop(cluster, &restarts.keys().cloned().collect(), arguments.timeout).await?;
     }
-    align(&cluster, &mut manifests, restarts).await?;
-    Rollout::start(&cluster, &manifests).await?.run(Until::Started, None).await
+    align(cluster, &mut manifests, restarts).await?;
+    Rollout::start(cluster, &manifests)
+        .await?
+        .run(if arguments.waits { Until::Done } else { Until::Started }, None)
+        .await
 }
 
 /// Returns the manifests of all services, and the workload names of the named ones.
@@ -84,7 +96,7 @@ async fn read(cluster: &Cluster, services: &[String]) -> anyhow::Result<(Manifes
 }
 
 async fn align(cluster: &Cluster, manifests: &mut Manifests, mut restarts: Restarts) -> anyhow::Result<()> {
-    let live = cluster.list(&[Kind::Deployment, Kind::Job]).await?;
+    let live = cluster.list(&Kind::WORKLOADS).await?;
     let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
     revision::align(&mut manifests.workloads, &live, &parts, &mut restarts)
 }

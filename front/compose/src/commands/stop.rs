@@ -41,9 +41,10 @@ pub(super) async fn stop(cluster: &Cluster, ids: &BTreeSet<String>, timeout: Opt
         for workload in &group {
             stop_workload(cluster, workload, &objects, timeout).await?;
         }
-        let gone = cluster.wait_or_leave(|pod| {
-            !pods::has_ended(pod) && group.iter().any(|workload| pods::belongs_to(pod, workload.name()))
-        });
+        // A scheduled run that has begun may finish.
+        let stopping = || group.iter().filter(|workload| workload.kind() != Kind::CronJob);
+        let gone =
+            cluster.wait_or_leave(|pod| !pods::has_ended(pod) && stopping().any(|it| pods::belongs_to(pod, it.name())));
         gone.await.context("cannot wait for the services to stop")?;
         group.iter().for_each(|workload| eprintln!("{}: stopped", workload.name()));
     }
@@ -62,9 +63,11 @@ async fn stop_workload(
     if !published.is_empty() {
         settings.released = live::all_portable(published.iter().copied())?;
     }
-    let (field, value) = if workload.kind() == Kind::Job { ("suspend", json!(true)) } else { ("replicas", json!(0)) };
+    let (field, value) =
+        if workload.kind() == Kind::Deployment { ("replicas", json!(0)) } else { ("suspend", json!(true)) };
     let mut patch = json!({"spec": {field: value}});
     settings.write(&mut patch);
+    let timeout = timeout.filter(|_| workload.kind() != Kind::CronJob);
     if needs_more_time(workload, timeout) {
         let stopped = live::portable(workload)?.edited(|stopped| {
             stopped["spec"][field] = value;
@@ -85,7 +88,7 @@ async fn stop_workload(
 
 /// Deletes a workload, and gives its containers `timeout` seconds to exit.
 pub(super) async fn delete_workload(cluster: &Cluster, workload: &Object, timeout: Option<u16>) -> anyhow::Result<()> {
-    if needs_more_time(workload, timeout) {
+    if needs_more_time(workload, timeout) && workload.kind() != Kind::CronJob {
         orphan_pods(cluster, workload).await?;
     } else {
         cluster.delete(workload).await?;

@@ -12,6 +12,13 @@ impl Project {
         selected.into_iter().chain(self.defined.get_mut(name)).for_each(edit);
     }
 
+    /// Changes a selected service, but not its definition, which is what the project's model has.
+    pub(crate) fn edit_selected(&mut self, name: &str, edit: impl FnOnce(&mut Node)) {
+        if let Some(service) = self.root.child_mut("services").and_then(|all| all.child_mut(name)) {
+            edit(service);
+        }
+    }
+
     /// Turns the entries of a service's `ports` that match into entries of `expose`. Returns their container ports.
     pub(crate) fn unpublish(&mut self, name: &str, matches: impl Fn(&Node) -> bool) -> Vec<String> {
         let describe = |port: &Node| Some(format!("{}/{}", port.text("target")?, port.text("protocol")?));
@@ -35,6 +42,11 @@ impl Node {
         self.insert(key, child);
     }
 
+    /// Returns whether the value comes from the options of a one-off container.
+    pub(crate) fn is_override(&self) -> bool {
+        self.location.source.name == super::OVERRIDES
+    }
+
     /// Changes the elements of a list, and removes those for which `keep` returns false.
     pub(crate) fn retain(&mut self, key: &str, keep: impl FnMut(&mut Self) -> bool) {
         if let Some(Self { value: Value::List(items), .. }) = self.child_mut(key) {
@@ -42,7 +54,7 @@ impl Node {
         }
     }
 
-    fn with_json(&self, value: &Json) -> Self {
+    pub(super) fn with_json(&self, value: &Json) -> Self {
         self.with(match value {
             Json::Null => Value::Null,
             Json::String(text) => Value::Text(text.clone()),

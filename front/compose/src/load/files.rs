@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::interpolate::{self, Variables};
+use super::interpolate::{self, Uses, Variables};
 use super::node::{Node, Source};
 use super::normalize::{self, Paths};
 use super::{dotenv, merge, validate, yaml};
@@ -17,6 +17,7 @@ const MAX_READS: usize = 5000;
 #[derive(Default)]
 pub(super) struct Loader {
     pub(super) warnings: Vec<String>,
+    pub(super) uses: Uses,
     /// The files that are being included.
     including: Vec<PathBuf>,
     /// The files that `extends` has read with the current variables.
@@ -58,12 +59,18 @@ impl Loader {
         Ok(project)
     }
 
-    fn documents(&mut self, source: &Arc<Source>, base: &Path, variables: &Variables) -> anyhow::Result<Vec<Node>> {
+    pub(super) fn documents(
+        &mut self,
+        source: &Arc<Source>,
+        base: &Path,
+        variables: &Variables,
+    ) -> anyhow::Result<Vec<Node>> {
         self.reads += 1;
         anyhow::ensure!(self.reads <= MAX_READS, "`include` and `extends` read more than {MAX_READS} files");
         let mut documents = yaml::parse(source)?;
         for document in &mut documents {
             interpolate::tree(document, variables, &mut self.warnings)?;
+            interpolate::add_uses(document, &mut self.uses);
             normalize::document(document, paths(base, variables))?;
             validate::types(document)?;
         }
@@ -158,9 +165,11 @@ impl Loader {
         }
         let mut variables = Variables::new();
         for file in &env_files {
-            dotenv::parse(&open(file, include)?, false, outer, &mut variables, &mut self.warnings)?;
+            dotenv::parse(&open(file, include)?, outer, &mut variables, &mut self.warnings)?;
         }
         include.location.charge(outer.iter().map(|(name, value)| name.len() + value.len()).sum())?;
+        variables.retain(|name, _| !outer.contains_key(name));
+        let own = variables.clone();
         variables.extend(outer.clone());
         let sources = files.iter().map(|file| open(file, include)).collect::<anyhow::Result<Vec<_>>>()?;
         self.including.push(first.clone());
@@ -168,6 +177,8 @@ impl Loader {
         let mut project = self.project(&sources, &directory, &variables)?;
         self.extended = extended;
         self.including.pop();
+        // A stored project has only the outer variables.
+        project.fix(&own);
         // A variable without a value comes from the included project's environment.
         for service in project.child_mut("services").map(Node::children_mut).unwrap_or_default() {
             inherit(service.child_mut("environment"), &variables)?;

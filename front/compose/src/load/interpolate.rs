@@ -1,10 +1,12 @@
 //! Variable substitution: `$NAME`, `${NAME}` and the modifiers `-`, `+` and `?`, each with an optional colon.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::node::{Location, Node, Value};
 
 pub(crate) type Variables = BTreeMap<String, String>;
+/// Pairs of a variable and a key that refers to it: that of a service, or a top-level one.
+pub(super) type Uses = BTreeSet<(String, String)>;
 
 const MAX_NESTING: usize = 32;
 /// Size limit for a value after substitution.
@@ -13,9 +15,48 @@ const MAX_VALUE_BYTES: usize = 1 << 20;
 /// Substitutes variables in all string values of a tree. Keys are left as they are.
 pub(super) fn tree(node: &mut Node, variables: &Variables, warnings: &mut Vec<String>) -> anyhow::Result<()> {
     if let Value::Text(value) = &mut node.value {
+        node.template = (!references(value).is_empty()).then(|| value.as_str().into());
         *value = text(value, &node.location, &|name| variables.get(name).cloned(), warnings)?;
     }
     node.children_mut().into_iter().try_for_each(|child| tree(child, variables, warnings))
+}
+
+/// Returns the variables that a string refers to.
+pub(super) fn references(mut template: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    while let Some((_, after)) = template.split_once('$') {
+        let (name, tail) = split_name(after.strip_prefix('{').unwrap_or(after));
+        names.extend(Some(name).filter(|name| !name.is_empty()));
+        template = after.strip_prefix('$').unwrap_or(tail);
+    }
+    names
+}
+
+/// Records the references of a document that has been interpolated, but not yet normalized.
+pub(super) fn add_uses(document: &Node, uses: &mut Uses) {
+    let services = document.entries("services").into_iter().flat_map(|(_, service)| service.entries(""));
+    let sections = document.entries("").into_iter().filter(|(key, _)| *key != "services" && !key.starts_with("x-"));
+    for (key, node) in services.chain(sections) {
+        uses.extend(node.references().into_iter().map(|name| (name.to_owned(), key.to_owned())));
+    }
+}
+
+impl Node {
+    /// Returns the variables from which the values of this tree were interpolated.
+    pub(crate) fn references(&self) -> Vec<&str> {
+        let children = self.items("").iter().chain(self.entries("").into_iter().map(|(_, child)| child));
+        self.template
+            .iter()
+            .flat_map(|template| references(template))
+            .chain(children.flat_map(Self::references))
+            .collect()
+    }
+
+    /// Keeps the present values of the strings that refer to one of these variables.
+    pub(super) fn fix(&mut self, variables: &Variables) {
+        self.template.take_if(|template| references(template).iter().any(|name| variables.contains_key(*name)));
+        self.children_mut().into_iter().for_each(|child| child.fix(variables));
+    }
 }
 
 pub(super) fn text(

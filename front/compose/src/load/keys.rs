@@ -159,7 +159,10 @@ const SERVICE: Keys = &[
     ("volumes", List(MOUNT)),
     ("volumes_from", Texts),
     ("working_dir", Text),
-    ("x-corten-ingress", Text),
+    // A string, or a list of strings and mappings, which the translation checks.
+    ("x-corten-ingress", Any),
+    ("x-corten-release", Texts),
+    ("x-corten-schedule", Text),
 ];
 
 const BUILD: Keys = &[

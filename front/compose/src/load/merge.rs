@@ -28,13 +28,13 @@ fn merge_at(base: &mut Node, over: Node, key: &str) {
             }
         }
         (Value::List(existing), Value::List(added)) => existing.extend(added),
-        (_, value) => *base = Node { value, location: over.location, tag: over.tag },
+        (_, value) => *base = Node { value, location: over.location, tag: over.tag, template: over.template },
     }
 }
 
-/// Whether a node is a command or a variable, which replaces the earlier one even if it is a list or null.
+/// Whether a node is a command, a list of host names or a variable, which replaces the earlier one even if it is a list or null.
 fn replaces(parent: &str, key: &str, node: &Node) -> bool {
-    let is_command = matches!(key, "command" | "entrypoint" | "test");
+    let is_command = matches!(key, "command" | "entrypoint" | "test" | "x-corten-release" | "x-corten-ingress");
     let is_variable = matches!(parent, "environment" | "args");
     (is_command || is_variable) && !matches!(node.value, Value::Map(_))
 }
@@ -66,7 +66,7 @@ pub(super) fn finish(node: &mut Node, key: &str) {
 fn identity(list: &str, item: &Node) -> Option<String> {
     let field = |key: &str| item.text(key).unwrap_or_default();
     Some(match list {
-        "command" | "entrypoint" | "test" => return None,
+        "command" | "entrypoint" | "test" | "x-corten-release" => return None,
         "ports" => [item.text("host_ip").unwrap_or("0.0.0.0"), field("published"), field("target"), field("protocol")]
             .join(" "),
         "volumes" => field("target").to_owned(),

@@ -1,7 +1,7 @@
 //! Finds and reads the files of a project. The reference for the result is `docker compose config`.
 //!
 //! Each file goes through `yaml`, `interpolate`, `normalize` and `validate`; `files` and `merge` combine them; `project`
-//! selects the services.
+//! selects the services. `memory` and `model` are what the cluster keeps of an application's files.
 
 mod budget;
 pub(crate) mod check;
@@ -10,11 +10,14 @@ mod edit;
 mod files;
 mod interpolate;
 mod keys;
+mod memory;
 mod merge;
+mod model;
 mod node;
 mod normalize;
 mod project;
 mod references;
+pub(crate) mod release_command;
 mod short_syntax;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -30,14 +33,18 @@ use anyhow::ensure;
 use budget::Budget;
 pub(crate) use budget::MAP_BYTES;
 pub(crate) use interpolate::Variables;
+pub(crate) use memory::Memory;
+pub(crate) use model::Model;
 pub(crate) use node::Node;
 use node::Source;
 pub(crate) use project::Project;
 pub(crate) use references::{IS_VOLUME, MOUNT_OWNER, network_owner, volume_sources};
 pub(crate) use short_syntax::{MAX_RANGE, port_range};
-pub(crate) use units::bytes as parse_bytes;
+pub(crate) use units::{bytes as parse_bytes, words};
 
 pub(crate) const DOCKERFILE: &str = "Dockerfile";
+/// The name of the override file that has the options of a one-off container.
+const OVERRIDES: &str = "<options>";
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDE_NAMES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
@@ -57,6 +64,9 @@ pub(crate) struct Options {
     /// The text of a Compose file that takes the place of the files.
     #[arg(skip)]
     pub(crate) generated: Option<String>,
+    /// The default `.env` is not read.
+    #[arg(skip)]
+    pub(crate) skips_env_file: bool,
     /// Enable the services of a profile; repeatable
     #[arg(long = "profile", value_name = "NAME", global = true)]
     pub(crate) profiles: Vec<String>,
@@ -69,9 +79,12 @@ pub(crate) struct Options {
 }
 
 /// The working directory and the variables of the process.
+#[derive(Clone, Default)]
 pub(crate) struct Environment {
     pub(crate) directory: PathBuf,
     pub(crate) variables: Variables,
+    /// The values for the variables and files that this machine lacks.
+    pub(crate) memory: Memory,
 }
 
 /// A project whose files have been found but not yet interpolated.
@@ -100,14 +113,18 @@ pub(crate) fn load_with(
     overrides: Option<&str>,
 ) -> anyhow::Result<Project> {
     let mut loader = files::Loader::default();
-    let Inputs { name, directory, mut sources, variables } = inputs(options, environment, &mut loader.warnings)?;
+    let Inputs { name, directory, mut sources, mut variables } = inputs(options, environment, &mut loader.warnings)?;
+    let names = Vec::from_iter(sources.iter().map(|source| source.name.clone()));
+    let mut absent = environment.memory.variables.clone();
+    absent.retain(|name, _| !variables.contains_key(name));
+    variables.extend(absent.clone());
     if let Some(text) = overrides {
         let root = files::Loader::default().project(&sources, &directory, &variables)?;
         for service in selection {
             ensure!(root.get("services").and_then(|all| all.child(service)).is_some(), "no such service: {service}");
         }
         sources.iter().for_each(|source| source.budget.reset());
-        sources.push(Source::read("<command line>", text.as_bytes(), &Budget::default())?);
+        sources.push(Source::read(OVERRIDES, text.as_bytes(), &Budget::default())?);
     }
     let root = loader.project(&sources, &directory, &variables)?;
     let mut profiles = options.profiles.clone();
@@ -119,7 +136,11 @@ pub(crate) fn load_with(
                 .map(|name| name.trim().to_owned()),
         );
     }
-    Project::new(name, directory, root, variables, &profiles, selection, loader.warnings)
+    let mut project = Project::new(name, directory, root, variables, environment.memory.clone());
+    project.sources = names.iter().map(|name| project.relative(name)).collect();
+    (project.profiles, project.absent) = (profiles, absent.into_keys().collect());
+    (project.warnings, project.uses) = (loader.warnings, loader.uses);
+    project.select(selection)
 }
 
 /// Returns the project's name. No file is needed if an option or a variable gives it.
@@ -129,11 +150,16 @@ pub(crate) fn project_name(options: &Options, environment: &Environment) -> anyh
         None => match inputs(options, environment, &mut Vec::new()) {
             // `deploy` runs it as a project.
             Err(error) if error.is::<NoFile>() && start(options, environment).join(DOCKERFILE).is_file() => {
-                project_name(&Options { generated: Some("{}".to_owned()), ..options.clone() }, environment)
+                directory_name(options, environment)
             }
             result => Ok(result?.name),
         },
     }
+}
+
+/// Returns the project's name as if there were no Compose file.
+pub(crate) fn directory_name(options: &Options, environment: &Environment) -> anyhow::Result<String> {
+    project_name(&Options { generated: Some("{}".to_owned()), ..options.clone() }, environment)
 }
 
 /// Whether loading has failed because there is no Compose file.
@@ -146,18 +172,26 @@ pub(crate) fn start(options: &Options, environment: &Environment) -> PathBuf {
     normalize::absolute(&environment.directory, options.project_directory.as_deref().unwrap_or(Path::new("")))
 }
 
-/// Returns the project's name and its external volumes. No file is needed if an option or a variable gives the name.
-pub(crate) fn external_volumes(
-    options: &Options,
-    environment: &Environment,
-) -> anyhow::Result<(String, Vec<(String, Node)>)> {
-    let Inputs { name, directory, sources, variables } = match inputs(options, environment, &mut Vec::new()) {
-        Err(error) if error.is::<NoFile>() => return Ok((project_name(options, environment)?, Vec::new())),
+/// Returns the definitions of the project's external volumes; none if there is no file.
+pub(crate) fn external_volumes(options: &Options, environment: &Environment) -> anyhow::Result<Vec<(String, Node)>> {
+    let Inputs { directory, sources, variables, .. } = match inputs(options, environment, &mut Vec::new()) {
+        Err(error) if error.is::<NoFile>() => return Ok(Vec::new()),
         result => result?,
     };
-    let root = files::Loader::default().project(&sources, &directory, &variables)?;
+    Ok(external_volumes_of(&files::Loader::default().project(&sources, &directory, &variables)?))
+}
+
+fn external_volumes_of(root: &Node) -> Vec<(String, Node)> {
     let external = root.entries("volumes").into_iter().filter(|(_, volume)| volume.flag("external"));
-    Ok((name, external.map(|(key, volume)| (key.to_owned(), volume.clone())).collect()))
+    external.map(|(key, volume)| (key.to_owned(), volume.clone())).collect()
+}
+
+/// Reads a file in the format of `.env`, or standard input for `-`. References to other variables see only the file's.
+pub(crate) fn read_variables(file: &Path, warnings: &mut Vec<String>) -> anyhow::Result<Variables> {
+    let budget = Budget::default();
+    let source = if file.as_os_str() == "-" { Source::stdin(&budget)? } else { Source::open(file, &budget)? };
+    let mut found = Variables::new();
+    dotenv::parse(&source, &Variables::new(), &mut found, warnings).map(|()| found)
 }
 
 fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<String>) -> anyhow::Result<Inputs> {
@@ -176,7 +210,8 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
                 .map(|file| absolute(Path::new(file))),
         );
     }
-    let uses_default = env_files.is_empty() && !is_enabled(&variables, "COMPOSE_DISABLE_ENV_FILE");
+    let uses_default =
+        env_files.is_empty() && !options.skips_env_file && !is_enabled(&variables, "COMPOSE_DISABLE_ENV_FILE");
     let default_file =
         |directory: &Path| Vec::from_iter(Some(directory.join(".env")).filter(|file| uses_default && file.is_file()));
     add_variables(&env_files, &mut variables, &budget, warnings)?;
@@ -196,13 +231,8 @@ fn inputs(options: &Options, environment: &Environment, warnings: &mut Vec<Strin
     if directory != start || !options.files.is_empty() {
         add_variables(&default_file(&directory), &mut variables, &budget, warnings)?;
     }
-    let read = |file: &PathBuf| {
-        if is_stdin(file) {
-            Source::read("<stdin>", std::io::stdin(), &budget)
-        } else {
-            Source::open(&absolute(file), &budget)
-        }
-    };
+    let read =
+        |file: &PathBuf| if is_stdin(file) { Source::stdin(&budget) } else { Source::open(&absolute(file), &budget) };
     let generated = options.generated.iter().map(|text| Source::read("<command line>", text.as_bytes(), &budget));
     let sources = files.iter().map(read).chain(generated).collect::<anyhow::Result<Vec<_>>>()?;
     let name = match options.project_name.as_deref().or(setting(&variables, "COMPOSE_PROJECT_NAME")) {
@@ -224,7 +254,7 @@ fn add_variables(
 ) -> anyhow::Result<()> {
     let mut found = Variables::new();
     for file in files {
-        dotenv::parse(&Source::open(file, budget)?, false, variables, &mut found, warnings)?;
+        dotenv::parse(&Source::open(file, budget)?, variables, &mut found, warnings)?;
     }
     found.append(variables);
     *variables = found;

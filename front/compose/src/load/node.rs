@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::Read;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
@@ -20,7 +20,7 @@ const MAX_EXCERPT_CHARS: usize = 160;
 /// The text of an input file.
 #[derive(Debug)]
 pub(crate) struct Source {
-    name: String,
+    pub(super) name: String,
     pub(super) text: String,
     pub(super) budget: Budget,
 }
@@ -29,6 +29,17 @@ impl Source {
     pub(super) fn open(path: &Path, budget: &Budget) -> anyhow::Result<Arc<Self>> {
         let file = std::fs::File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
         Self::read(&path.display().to_string(), file, budget)
+    }
+
+    /// Reads standard input, which may be needed once for the project's name and again for its services.
+    pub(super) fn stdin(budget: &Budget) -> anyhow::Result<Arc<Self>> {
+        static TEXT: OnceLock<String> = OnceLock::new();
+        let source = match TEXT.get() {
+            Some(text) => Self::read("<stdin>", text.as_bytes(), budget)?,
+            None => Self::read("<stdin>", std::io::stdin(), budget)?,
+        };
+        TEXT.get_or_init(|| source.text.clone());
+        Ok(source)
     }
 
     /// Reads UTF-8, or UTF-16 with a byte order mark, and converts line ends to LF.
@@ -61,7 +72,7 @@ impl Source {
     }
 }
 
-/// A line of a file, counted from 1.
+/// A line of a file, counted from 1. A stored project has no lines, and so has 0.
 #[derive(Clone, Debug)]
 pub(crate) struct Location {
     pub(super) source: Arc<Source>,
@@ -71,7 +82,10 @@ pub(crate) struct Location {
 impl Location {
     /// Prefixes a message with file and line.
     pub(crate) fn describe(&self, message: impl Display) -> String {
-        format!("{}:{}: {message}", self.source.name, self.line)
+        match self.line {
+            0 => format!("{}: {message}", self.source.name),
+            line => format!("{}:{line}: {message}", self.source.name),
+        }
     }
 
     /// Returns an error with file, line and the line's text.
@@ -110,12 +124,18 @@ pub(crate) struct Node {
     pub(crate) value: Value,
     pub(crate) location: Location,
     pub(super) tag: Tag,
+    /// The string from which the value was interpolated, if it refers to a variable.
+    pub(super) template: Option<Arc<str>>,
 }
 
 impl Node {
+    pub(super) fn new(value: Value, location: Location) -> Self {
+        Self { value, location, tag: Tag::Merge, template: None }
+    }
+
     /// Returns a new node at the same location.
     pub(super) fn with(&self, value: Value) -> Self {
-        Self { value, location: self.location.clone(), tag: Tag::Merge }
+        Self::new(value, self.location.clone())
     }
 
     /// Returns a null node at the same location.

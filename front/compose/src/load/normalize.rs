@@ -80,9 +80,8 @@ pub(super) fn document(root: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> 
 }
 
 fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
-    for key in ["environment", "sysctls"] {
-        dictionary(service.child_mut(key))?;
-    }
+    process(service)?;
+    dictionary(service.child_mut("sysctls"))?;
     for key in ["labels", "annotations"] {
         labels(service.child_mut(key))?;
     }
@@ -95,15 +94,8 @@ fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
         paths.rewrite(file.child_mut("path"))?;
     }
     children(service, "label_file").into_iter().try_for_each(|file| paths.rewrite(Some(file)))?;
-    command(service.child_mut("command"))?;
-    command(service.child_mut("entrypoint"))?;
     for key in ["post_start", "pre_stop"] {
         children(service, key).into_iter().try_for_each(|hook| command(hook.child_mut("command")))?;
-    }
-    if let Some(test) = service.child_mut("healthcheck").and_then(|check| check.child_mut("test"))
-        && let Some(script) = test.text("")
-    {
-        test.value = Value::List(vec![test.with_text("CMD-SHELL"), test.with_text(script)]);
     }
     if let Some(extends) = service.child_mut("extends") {
         wrap(extends, "service")?;
@@ -140,6 +132,20 @@ fn service(service: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Rewrites the variables and commands of a service.
+pub(super) fn process(service: &mut Node) -> anyhow::Result<()> {
+    dictionary(service.child_mut("environment"))?;
+    for key in ["command", "entrypoint", super::release_command::KEY] {
+        command(service.child_mut(key))?;
+    }
+    if let Some(test) = service.child_mut("healthcheck").and_then(|check| check.child_mut("test"))
+        && let Some(script) = test.text("")
+    {
+        test.value = Value::List(vec![test.with_text("CMD-SHELL"), test.with_text(script)]);
+    }
+    Ok(())
+}
+
 fn build(build: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
     wrap(build, "context")?;
     paths.rewrite_context(build.child_mut("context"))?;
@@ -153,7 +159,7 @@ fn build(build: &mut Node, paths: Paths<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn children<'a>(node: &'a mut Node, key: &str) -> Vec<&'a mut Node> {
+pub(super) fn children<'a>(node: &'a mut Node, key: &str) -> Vec<&'a mut Node> {
     node.child_mut(key).map(Node::children_mut).unwrap_or_default()
 }
 
@@ -188,7 +194,10 @@ fn command(node: Option<&mut Node>) -> anyhow::Result<()> {
 fn dictionary(node: Option<&mut Node>) -> anyhow::Result<()> {
     let Some(node) = node else { return Ok(()) };
     to_map(node, |item, text| match text.split_once('=') {
-        Some((key, value)) => (key.to_owned(), item.with_text(value)),
+        Some((key, value)) => {
+            let template = item.template.as_ref().and_then(|whole| whole.strip_prefix(key)?.strip_prefix('='));
+            (key.to_owned(), Node { template: template.map(Into::into), ..item.with_text(value) })
+        }
         None => (text.to_owned(), item.with(Value::Null)),
     })?;
     for child in node.children_mut() {

@@ -1,17 +1,14 @@
 //! A loaded project: selects services by profile and name, checks references, and reads the files that they name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context;
 
-use super::interpolate::Variables;
+use super::interpolate::{Uses, Variables};
 use super::node::{Node, Value};
-use super::{dotenv, files, references, validate};
+use super::{Memory, references, validate};
 
-/// Size limit for a secret or config, which is that of a Kubernetes Secret.
-const MAX_CONTENT_BYTES: usize = 1 << 20;
 /// Limit for the services of a project. It also bounds the depth of the dependency search.
 const MAX_SERVICES: usize = 1000;
 
@@ -28,60 +25,95 @@ pub(crate) struct Project {
     pub(crate) defined: BTreeMap<String, Node>,
     pub(crate) variables: Variables,
     pub(crate) warnings: Vec<String>,
+    /// The Compose files, by their paths in the project.
+    pub(crate) sources: Vec<String>,
+    pub(crate) uses: Uses,
+    /// What earlier deployments have read, updated with what this machine has.
+    pub(crate) memory: Memory,
+    /// The variables and files that this machine lacks, and that have their remembered values.
+    pub(crate) kept: BTreeSet<String>,
+    /// The remembered variables that this machine lacks, whether they are used or not.
+    pub(super) absent: BTreeSet<String>,
+    pub(super) profiles: Vec<String>,
+    /// It comes from a model, so its paths are not those of this machine.
+    pub(super) is_restored: bool,
     /// Contents of the secrets and configs, by section and name.
-    contents: BTreeMap<(String, String), Vec<u8>>,
+    pub(super) contents: BTreeMap<(String, String), Vec<u8>>,
 }
 
 impl Project {
-    pub(super) fn new(
-        name: String,
-        directory: PathBuf,
-        mut root: Node,
-        variables: Variables,
-        profiles: &[String],
-        selection: &[String],
-        mut warnings: Vec<String>,
-    ) -> anyhow::Result<Self> {
+    /// Returns a project in which no service is selected yet.
+    pub(super) fn new(name: String, directory: PathBuf, root: Node, variables: Variables, memory: Memory) -> Self {
+        Self {
+            name,
+            directory,
+            root,
+            order: Vec::new(),
+            defined: BTreeMap::new(),
+            variables,
+            warnings: Vec::new(),
+            sources: Vec::new(),
+            uses: Uses::new(),
+            memory,
+            kept: BTreeSet::new(),
+            absent: BTreeSet::new(),
+            profiles: Vec::new(),
+            is_restored: false,
+            contents: BTreeMap::new(),
+        }
+    }
+
+    /// Selects these services with their dependencies, or all of the enabled profiles if there are none.
+    pub(super) fn select(mut self, selection: &[String]) -> anyhow::Result<Self> {
         let mut defined: BTreeMap<String, Node> =
-            root.entries("services").into_iter().map(|(name, node)| (name.to_owned(), node.clone())).collect();
+            self.root.entries("services").into_iter().map(|(name, node)| (name.to_owned(), node.clone())).collect();
         anyhow::ensure!(!defined.is_empty(), "the Compose file has no services");
         anyhow::ensure!(defined.len() <= MAX_SERVICES, "the project has more than {MAX_SERVICES} services");
         defined.values_mut().for_each(add_defaults);
         references::add_dependencies(&mut defined)?;
-        let order = select(&defined, profiles, selection)?;
-        let mut services = root.with_fields(&[]);
-        for (name, service) in defined.iter().filter(|(name, _)| order.contains(name)) {
-            let mut service = service.clone();
-            if service.get("image").is_none() && service.get("build").is_none() && service.get("provider").is_none() {
-                return Err(service.error(format!("service {name} has neither an image nor a build context")));
+        let order = select(&defined, &self.profiles, selection)?;
+        let mut services = self.root.with_fields(&[]);
+        for (name, definition) in defined.iter_mut().filter(|(name, _)| order.contains(name)) {
+            if ["image", "build", "provider"].iter().all(|key| definition.get(key).is_none()) {
+                return Err(definition.error(format!("service {name} has neither an image nor a build context")));
             }
+            if !self.is_restored {
+                self.read_labels(definition)?;
+            }
+            let mut service = definition.clone();
             if let Some(dependencies) = service.child_mut("depends_on").and_then(Node::map_mut) {
                 dependencies.retain(|name, _| order.contains(name));
             }
-            read_variables(&mut service, &variables, &mut warnings)?;
+            self.read_environment(&mut service)?;
             services.insert(name, service);
         }
+        let root = &mut self.root;
         for section in ["networks", "volumes", "secrets", "configs"] {
-            let used = used_resources(&root, &services, section)?;
+            let used = used_resources(root, &services, section)?;
             root.insert(section, used);
         }
         root.insert("services", services);
-        root.insert("name", root.with_text(&name));
+        root.insert("name", root.with_text(&self.name));
         root.remove("version");
-        Ok(Self { name, directory, root, order, defined, variables, warnings, contents: BTreeMap::new() })
+        Ok(Self { order, defined, ..self })
+    }
+
+    /// Orders the selected services again, after some have been added.
+    pub(super) fn sort(&mut self) -> anyhow::Result<()> {
+        let selected: BTreeMap<&str, &Node> = self.root.entries("services").into_iter().collect();
+        let mut order = Vec::new();
+        selected.keys().try_for_each(|name| visit(name, &selected, &mut Vec::new(), &mut order))?;
+        self.order = order;
+        Ok(())
     }
 
     /// Reports the keys that cannot be honoured, and reads the secrets and configs.
     pub(crate) fn prepare(mut self) -> anyhow::Result<Self> {
-        validate::support(&self.root, &mut self.warnings)?;
-        self.resolve_mounts()?;
-        for section in ["secrets", "configs"] {
-            for (name, resource) in self.root.entries(section).into_iter().filter(|(_, node)| !node.flag("external")) {
-                let content = content(resource, &self.variables)?;
-                resource.location.charge(content.len())?;
-                self.contents.insert((section.to_owned(), name.to_owned()), content);
-            }
+        if !self.is_restored {
+            validate::support(&self.root, &mut self.warnings)?;
         }
+        self.resolve_mounts()?;
+        self.read_contents()?;
         Ok(self)
     }
 
@@ -181,29 +213,6 @@ fn visit<'a>(
     Ok(())
 }
 
-/// Merges `env_file` into `environment` and `label_file` into `labels`, and resolves variables without a value.
-fn read_variables(service: &mut Node, variables: &Variables, warnings: &mut Vec<String>) -> anyhow::Result<()> {
-    files::inherit(service.child_mut("environment"), variables)?;
-    files::inherit(service.child_mut("build").and_then(|build| build.child_mut("args")), variables)?;
-    for (from, to) in [("env_file", "environment"), ("label_file", "labels")] {
-        let Some(list) = service.remove(from) else { continue };
-        let (mut found, mut outer) = (Variables::new(), service.pairs(to));
-        outer.extend(variables.clone());
-        for file in list.items("") {
-            let path = Path::new(file.text("").map_or_else(|| file.require("path"), Ok)?);
-            if file.boolean("required") != Some(false) || path.exists() {
-                let raw = file.text("format") == Some("raw");
-                dotenv::parse(&files::open(path, file)?, raw, &outer, &mut found, warnings)?;
-            }
-        }
-        let mut merged = list.with_fields(&[]);
-        found.into_iter().for_each(|(name, value)| merged.insert(&name, list.with_text(value)));
-        service.entries(to).into_iter().for_each(|(name, node)| merged.insert(name, node.clone()));
-        service.insert(to, merged);
-    }
-    Ok(())
-}
-
 /// Returns the part of a top-level section that the services refer to.
 fn used_resources(root: &Node, services: &Node, section: &str) -> anyhow::Result<Node> {
     let mut used = root.with_fields(&[]);
@@ -229,29 +238,4 @@ fn used_resources(root: &Node, services: &Node, section: &str) -> anyhow::Result
         }
     }
     Ok(used)
-}
-
-fn content(resource: &Node, variables: &Variables) -> anyhow::Result<Vec<u8>> {
-    let bytes = match ["file", "environment", "content"].map(|key| resource.text(key)) {
-        [Some(path), None, None] => {
-            let mut bytes = Vec::new();
-            let read = std::fs::File::open(path)
-                .and_then(|file| file.take(MAX_CONTENT_BYTES as u64 + 1).read_to_end(&mut bytes));
-            read.map_err(|error| {
-                resource.get("file").unwrap_or(resource).error(format!("cannot read {path}: {error}"))
-            })?;
-            bytes
-        }
-        [None, Some(name), None] => variables
-            .get(name)
-            .ok_or_else(|| resource.error(format!("variable {name} is not set")))?
-            .clone()
-            .into_bytes(),
-        [None, None, Some(text)] => text.as_bytes().to_vec(),
-        _ => return Err(resource.error("exactly one of `file`, `environment`, `content` and `external` must be set")),
-    };
-    if bytes.len() > MAX_CONTENT_BYTES {
-        return Err(resource.error("the content is larger than 1 MiB: use a bind mount"));
-    }
-    Ok(bytes)
 }

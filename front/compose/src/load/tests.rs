@@ -18,7 +18,7 @@ pub(crate) fn project(files: &[(&str, &str)], options: &Options, selection: &[St
         fs::create_dir_all(path.parent().expect("a parent")).and_then(|()| fs::write(&path, text)).expect("written");
     }
     let variables = [("SET", "x"), ("EMPTY", "")].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let environment = Environment { directory: directory.clone(), variables };
+    let environment = Environment { directory: directory.clone(), variables, ..Environment::default() };
     let loaded = super::load(options, &environment, selection).and_then(Project::prepare);
     loaded.map_err(|error| relative(&format!("{error:#}")))
 }

@@ -25,7 +25,7 @@ pub(crate) fn bytes(text: &str) -> Option<u64> {
 }
 
 /// Splits a command into words, with a shell's quoting but no expansion.
-pub(super) fn words(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn words(text: &str) -> Result<Vec<String>, String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut chars = text.chars();
     while let Some(c) = chars.next() {

@@ -54,7 +54,7 @@ impl Builder {
                     self.open.last().is_some_and(|open| matches!(open.node.value, Value::Map(_)) && open.key.is_none());
                 let is_text = is_key || tag.as_ref().is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
                 let value = if style.is_plain() && !is_text { plain(&text) } else { Value::Text(text.into_owned()) };
-                self.add(Node { value, tag: merge_tag(tag.as_deref(), &location)?, location }, anchor)
+                self.add(Node { tag: merge_tag(tag.as_deref(), &location)?, ..Node::new(value, location) }, anchor)
             }
             Event::SequenceStart { anchor_id: anchor, tag, .. } => {
                 self.start(Value::List(Vec::new()), anchor, tag.as_deref(), location)
@@ -85,7 +85,7 @@ impl Builder {
         if self.open.len() >= MAX_DEPTH {
             return Err(location.error(format!("nested more than {MAX_DEPTH} levels deep")));
         }
-        let node = Node { value, tag: merge_tag(tag, &location)?, location };
+        let node = Node { tag: merge_tag(tag, &location)?, ..Node::new(value, location) };
         node.charge()?;
         self.open.push(Collection { node, anchor, key: None, merged: Vec::new() });
         Ok(())

@@ -23,6 +23,7 @@ pub(crate) enum Kind {
     Deployment,
     ReplicaSet,
     Job,
+    CronJob,
     Policy,
     Slice,
     Ingress,
@@ -40,7 +41,7 @@ struct Definition {
 }
 
 /// In the order of the variants.
-static KINDS: [Definition; 15] = [
+static KINDS: [Definition; 16] = [
     define::<core::v1::Namespace>(Kind::Namespace),
     define::<core::v1::Node>(Kind::Node),
     define::<core::v1::Pod>(Kind::Pod),
@@ -52,6 +53,7 @@ static KINDS: [Definition; 15] = [
     define::<apps::v1::Deployment>(Kind::Deployment),
     define::<apps::v1::ReplicaSet>(Kind::ReplicaSet),
     define::<batch::v1::Job>(Kind::Job),
+    define::<batch::v1::CronJob>(Kind::CronJob),
     define::<networking::v1::NetworkPolicy>(Kind::Policy),
     define::<discovery::v1::EndpointSlice>(Kind::Slice),
     define::<networking::v1::Ingress>(Kind::Ingress),
@@ -67,6 +69,9 @@ const fn define<K: Typed + Metadata<Ty = ObjectMeta> + Send + Sync + 'static>(ki
 }
 
 impl Kind {
+    /// The kinds of the object that runs a service.
+    pub(crate) const WORKLOADS: [Self; 3] = [Self::Deployment, Self::Job, Self::CronJob];
+
     pub(super) fn of(object: &Value) -> anyhow::Result<Self> {
         let definition = KINDS.iter().find(|definition| object["kind"] == definition.name);
         Ok(definition.context("it has an object of an unexpected kind")?.kind)

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use anyhow::Context;
 use corten_api::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
-use corten_api::api::batch::v1::Job;
+use corten_api::api::batch::v1::{CronJob, CronJobSpec, Job};
 use corten_api::api::core::v1::{
     Container, PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod, PodSpec, PodTemplateSpec, Secret, Service,
     ServicePort, ServiceSpec,
@@ -95,7 +95,8 @@ impl Object {
 
     /// Like [`Self::spec_json`], for the pod template.
     pub(crate) fn template_json(&self) -> &Value {
-        &self.spec_json()["template"]
+        let spec = self.spec_json();
+        &(if self.kind == Kind::CronJob { &spec["jobTemplate"]["spec"] } else { spec })["template"]
     }
 
     /// Returns the object as its Kubernetes type, if that is `K`.
@@ -151,7 +152,7 @@ impl Object {
     }
 }
 
-/// The fields of pods and workloads. The pod of a Deployment, ReplicaSet or Job is its template.
+/// The fields of pods and workloads. The pod of a workload or ReplicaSet is its template.
 impl Object {
     pub(crate) fn pod_metadata(&self) -> &ObjectMeta {
         self.template().map_or(&self.metadata, |template| or_default!(ObjectMeta, template.metadata.as_ref()))
@@ -176,7 +177,7 @@ impl Object {
     }
 
     pub(crate) fn is_workload(&self) -> bool {
-        matches!(self.kind, Kind::Deployment | Kind::Job)
+        Kind::WORKLOADS.contains(&self.kind)
     }
 
     /// Returns the wanted replicas of a Deployment or ReplicaSet.
@@ -190,11 +191,20 @@ impl Object {
 
     /// Returns the replicas of a Deployment, or the completions of a Job.
     pub(crate) fn scale(&self) -> u64 {
+        if let Some(schedule) = self.schedule() {
+            return count(schedule.job_template.spec.as_ref().and_then(|job| job.completions).or(Some(1)));
+        }
         self.replicas().unwrap_or_else(|| count(self.typed::<Job>().and_then(|job| job.spec.as_ref()?.completions)))
     }
 
+    /// Returns the spec of a CronJob.
+    pub(crate) fn schedule(&self) -> Option<&CronJobSpec> {
+        Some(&self.typed::<CronJob>()?.spec)
+    }
+
     pub(crate) fn is_stopped(&self) -> bool {
-        self.replicas() == Some(0) || self.typed::<Job>().and_then(|job| job.spec.as_ref()?.suspend) == Some(true)
+        let suspend = self.typed::<Job>().and_then(|job| job.spec.as_ref()?.suspend);
+        self.replicas() == Some(0) || suspend.or_else(|| self.schedule()?.suspend) == Some(true)
     }
 
     /// Whether a Deployment stops its old pods before it starts new ones.
@@ -211,6 +221,7 @@ impl Object {
         match self.kind {
             Kind::Deployment => Some(&self.typed::<Deployment>()?.spec.as_ref()?.template),
             Kind::Job => Some(&self.typed::<Job>()?.spec.as_ref()?.template),
+            Kind::CronJob => Some(&self.schedule()?.job_template.spec.as_ref()?.template),
             _ => self.typed::<ReplicaSet>()?.spec.as_ref()?.template.as_ref(),
         }
     }
@@ -256,9 +267,17 @@ impl Object {
         self.ingress_spec().rules.iter().flatten()
     }
 
-    /// Returns the Secret with an Ingress's certificate.
-    pub(crate) fn tls_secret(&self) -> Option<&str> {
-        self.ingress_spec().tls.as_ref()?.first()?.secret_name.as_deref()
+    /// Returns the host names and paths of an Ingress.
+    pub(crate) fn ingress_paths(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.ingress_rules().flat_map(|rule| {
+            rule.http.iter().flat_map(|http| &http.paths).map(|path| (text(&rule.host), text(&path.path)))
+        })
+    }
+
+    /// Returns the Secret with an Ingress's certificate for a host.
+    pub(crate) fn tls_secret(&self, host: &str) -> Option<&str> {
+        let mut entries = self.ingress_spec().tls.iter().flatten();
+        entries.find(|tls| tls.hosts.iter().flatten().any(|other| other == host))?.secret_name.as_deref()
     }
 
     pub(crate) fn policy_spec(&self) -> &NetworkPolicySpec {

@@ -1,11 +1,12 @@
 //! Reads a project's pods, and the pod templates of its workloads. Each has one container.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_api::IntOrString;
 use corten_api::api::core::v1::{
-    ContainerPort, ContainerState, ContainerStateTerminated, ContainerStatus, Pod, PodStatus, ServicePort, Volume,
-    VolumeMount,
+    ContainerPort, ContainerState, ContainerStateTerminated, ContainerStatus, EnvVar, Pod, PodStatus,
+    SecretKeySelector, ServicePort, Volume, VolumeMount,
 };
 
 use super::{Kind, Object, count, text};
@@ -147,10 +148,29 @@ pub(crate) fn claims(pod: &Object) -> impl Iterator<Item = &str> {
     volumes(pod).filter_map(|volume| Some(&*volume.persistent_volume_claim.as_ref()?.claim_name))
 }
 
-/// Returns the Secrets and ConfigMaps that a pod or workload mounts.
+/// Returns the Secrets and ConfigMaps that a pod or workload mounts, or takes variables from.
 pub(crate) fn files(pod: &Object) -> impl Iterator<Item = (Kind, &str)> {
-    volumes(pod).filter_map(|volume| match &volume.secret {
+    let mounted = volumes(pod).filter_map(|volume| match &volume.secret {
         Some(secret) => Some((Kind::Secret, secret.secret_name.as_deref()?)),
         None => Some((Kind::ConfigMap, &*volume.config_map.as_ref()?.name)),
-    })
+    });
+    // All of its variables are in one Secret.
+    let variables = pod.container().env.iter().flatten().find_map(secret_key);
+    mounted.chain(variables.map(|selector| (Kind::Secret, &*selector.name)))
+}
+
+/// Returns the variables of a pod or workload. `secrets` has the values that it refers to.
+pub(crate) fn variables<'a>(pod: &'a Object, secrets: &[Object]) -> BTreeMap<&'a str, String> {
+    let value = |variable: &EnvVar| match secret_key(variable) {
+        None => text(&variable.value).replace("$$", "$"),
+        Some(selector) => {
+            let secret = secrets.iter().find(|it| it.kind() == Kind::Secret && it.name() == selector.name);
+            String::from_utf8_lossy(secret.map_or(&[], |secret| secret.secret_data(&selector.key))).into_owned()
+        }
+    };
+    pod.container().env.iter().flatten().map(|variable| (&*variable.name, value(variable))).collect()
+}
+
+fn secret_key(variable: &EnvVar) -> Option<&SecretKeySelector> {
+    variable.value_from.as_ref()?.secret_key_ref.as_ref()
 }

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::options::Need;
 use super::{Service, Translator};
+use crate::images::LocalImage;
 use crate::load::Node;
 
 /// The period of `cpu_quota`, in microseconds.
@@ -134,7 +135,7 @@ impl Translator<'_> {
 
     /// Whether the files of a service's image are here, or are about to be.
     fn can_read_image(&self, service: &Service<'_>) -> bool {
-        self.target.images_pending || self.target.images.get(service.name).is_some_and(|image| !image.layers.is_empty())
+        self.target.images_pending || self.target.images.get(service.name).is_some_and(LocalImage::has_accounts)
     }
 
     pub(super) fn groups(&self, service: &Service<'_>) -> anyhow::Result<Vec<u32>> {
@@ -154,7 +155,7 @@ impl Translator<'_> {
         if name == "root" || self.target.images_pending {
             return Ok(0);
         }
-        let Some(image) = self.target.images.get(service.name).filter(|image| !image.layers.is_empty()) else {
+        let Some(image) = self.target.images.get(service.name).filter(|image| image.has_accounts()) else {
             return Err(service.error(key, &format!("cannot look up `{name}` without the image: use the numeric ID")));
         };
         let text = image.read(database).unwrap_or_default();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, json};
 
 use super::mounts::Mounts;
@@ -18,6 +19,8 @@ pub(crate) const ROOT: &str = "files";
 /// By service and mount path.
 pub(crate) type Contents = BTreeMap<(String, String), Content>;
 
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) enum Content {
     /// Files for a Secret, because they may have credentials.
     Inline(Vec<File>),
@@ -25,6 +28,7 @@ pub(crate) enum Content {
     Image(String),
 }
 
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct File {
     /// [`ROOT`], or a path below it.
     pub(crate) path: String,

@@ -1,66 +1,88 @@
-//! The extension `x-corten-ingress`: a host name with a certificate, served by the built-in proxy.
+//! The objects with which the built-in proxy serves the routes of a service.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::well_known::INGRESS_CLASS;
 use serde_json::{Value, json};
 
 use super::ports::Ports;
+use super::routes::{KEY, Route};
 use super::{Service, Translator, names};
 use crate::object::Kind;
 
-pub(crate) const KEY: &str = "x-corten-ingress";
 pub(crate) const ACME_ANNOTATION: &str = "ingress.corten.dev/acme";
+pub(crate) const REDIRECT_ANNOTATION: &str = "ingress.corten.dev/permanent-redirect";
 const HTTP_PORT: u16 = 80;
 
-/// Returns the name of the Secret with the certificate of a workload.
-pub(crate) fn secret_name(id: &str) -> String {
-    format!("{id}-tls")
-}
-
 impl Translator<'_> {
-    /// Returns the Ingress of a service, its Service, and the policy that admits the proxy.
+    /// Returns the Ingresses of a service, their Service, and the policy that admits the proxy.
     pub(super) fn ingress(&mut self, service: &Service<'_>, ports: &mut Ports) -> anyhow::Result<Vec<Value>> {
-        let Some(text) = service.node.text(KEY).filter(|text| !text.is_empty()) else { return Ok(Vec::new()) };
-        let (is_tls, host, port) = parse(text).ok_or_else(|| {
-            service
-                .error(KEY, &format!("`{text}` is not [http://]HOST[:CONTAINER_PORT], such as shop.example.com:8080"))
-        })?;
-        let first = ports.declared.iter().find(|(_, protocol)| protocol == "TCP").map(|(port, _)| *port);
-        let port = port.or(first).or_else(|| self.exposed_port(service)).ok_or_else(|| {
+        let routes = Vec::from_iter(self.manifests.routes.iter().filter(|it| it.service == service.name).cloned());
+        let (redirects, proxied): (Vec<&Route>, Vec<&Route>) = routes.iter().partition(|it| it.redirect.is_some());
+        let Some(first) = proxied.first() else {
+            return if routes.is_empty() {
+                Ok(Vec::new())
+            } else {
+                Err(service.error(KEY, "all of its names redirect"))
+            };
+        };
+        let declared = ports.declared.iter().find(|(_, protocol)| protocol == "TCP").map(|(port, _)| *port);
+        let default = first.address.port.or(declared).or_else(|| self.exposed_port(service)).ok_or_else(|| {
+            let host = &first.address.host;
             service.error(KEY, &format!("add the container's port, as in {host}:8080, or EXPOSE one in the Dockerfile"))
         })?;
-        ports.declare(port, "TCP");
-        let (name, owner) =
-            (names::dns_label(&format!("{}-ingress", service.id)), format!("{KEY} of {}", service.name));
-        self.reserve(format!("the host {host}"), &owner, service.node)?;
-        self.reserve(format!("Service {name}"), &owner, service.node)?;
-        for port in [80].into_iter().chain(is_tls.then_some(443)) {
+        let port_of = |route: &Route| route.address.port.unwrap_or(default);
+        proxied.iter().for_each(|route| ports.declare(port_of(route), "TCP"));
+        let name = names::dns_label(&format!("{}-ingress", service.id));
+        self.reserve(format!("Service {name}"), &format!("{KEY} of {}", service.name), service.node)?;
+        for port in [80].into_iter().chain(routes.iter().any(|route| route.address.is_tls).then_some(443)) {
             self.reserve(format!("host port {port}/tcp"), KEY, service.node)?;
         }
-        let object =
-            |kind, spec: Value| self.object(kind, &name, Some(service), BTreeMap::new(), json!({"spec": spec}));
-        let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": port}}}});
-        let rules = json!([{"host": host, "http": {"paths": [path]}}]);
-        let mut ingress = object(Kind::Ingress, json!({"ingressClassName": INGRESS_CLASS, "rules": rules}));
-        if is_tls {
-            ingress["metadata"]["annotations"][ACME_ANNOTATION] = json!("true");
-            ingress["spec"]["tls"] = json!([{"hosts": [host], "secretName": secret_name(&service.id)}]);
+        let object = |kind, name: &str, spec: Value| {
+            self.object(kind, name, Some(service), BTreeMap::new(), json!({"spec": spec}))
+        };
+        let ingress = |own_name: &str, routes: &[&Route]| {
+            let rule = |route: &&Route| {
+                let backend = json!({"service": {"name": name, "port": {"number": port_of(route)}}});
+                let path = json!({"path": route.address.path, "pathType": "Prefix", "backend": backend});
+                json!({"host": route.address.host, "http": {"paths": [path]}})
+            };
+            let rules: Value = routes.iter().map(rule).collect();
+            let mut ingress =
+                object(Kind::Ingress, own_name, json!({"ingressClassName": INGRESS_CLASS, "rules": rules}));
+            let secrets: BTreeMap<_, _> =
+                routes.iter().filter_map(|it| Some((&it.address.host, it.secret.as_ref()?))).collect();
+            if !secrets.is_empty() {
+                ingress["metadata"]["annotations"][ACME_ANNOTATION] = json!("true");
+                ingress["spec"]["tls"] =
+                    secrets.iter().map(|(host, secret)| json!({"hosts": [host], "secretName": secret})).collect();
+            }
+            ingress
+        };
+        let numbers: BTreeSet<u16> = proxied.iter().map(|route| port_of(route)).collect();
+        let listed = |port: &u16| json!({"name": (numbers.len() > 1).then(|| format!("tcp-{port}")), "port": port});
+        let spec = json!({"selector": service.selector(), "ports": Value::from_iter(numbers.iter().map(listed))});
+        let mut objects = vec![object(Kind::Service, &name, spec), ingress(&name, &proxied)];
+        for route in redirects {
+            let hash = names::hash(route.address.name().as_bytes());
+            let mut object = ingress(&names::dns_label(&format!("{}-redirect-{hash}", service.id)), &[route]);
+            let annotations = &mut object["metadata"]["annotations"];
+            annotations[REDIRECT_ANNOTATION] = json!(route.redirect.as_ref().map(|url| format!("{url}$request_uri")));
+            // Unlike 301, it keeps the method and the body.
+            annotations[format!("{REDIRECT_ANNOTATION}-code")] = json!("308");
+            objects.push(object);
         }
-        let mut objects =
-            vec![object(Kind::Service, json!({"selector": service.selector(), "ports": [{"port": port}]})), ingress];
         // A service without networks is not isolated, and a policy would change that.
         if !super::network::networks(service.node).is_empty() {
             let proxy = json!({
                 "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
                 "podSelector": {"matchLabels": {"k8s-app": "corten-ingress"}},
             });
+            let open: Value = numbers.iter().map(|port| json!({"port": port})).collect();
             let (selector, allowed) =
-                (json!({"matchLabels": service.selector()}), json!([{"from": [proxy], "ports": [{"port": port}]}]));
-            objects.push(object(
-                Kind::Policy,
-                json!({"podSelector": selector, "policyTypes": ["Ingress"], "ingress": allowed}),
-            ));
+                (json!({"matchLabels": service.selector()}), json!([{"from": [proxy], "ports": open}]));
+            let spec = json!({"podSelector": selector, "policyTypes": ["Ingress"], "ingress": allowed});
+            objects.push(object(Kind::Policy, &name, spec));
         }
         Ok(objects)
     }
@@ -76,19 +98,6 @@ impl Translator<'_> {
     }
 }
 
-/// Returns whether the host has TLS, its name, and the container's port.
-pub(crate) fn parse(text: &str) -> Option<(bool, String, Option<u16>)> {
-    let text = text.to_ascii_lowercase();
-    let (scheme, rest) = text.trim_end_matches('/').split_once("://").unwrap_or(("https", &text));
-    let (host, port) = match rest.split_once(':') {
-        Some((host, port)) => (host, Some(port.parse().ok().filter(|port| *port > 0)?)),
-        None => (rest, None),
-    };
-    let is_label = |label: &str| !label.is_empty() && label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
-    (matches!(scheme, "http" | "https") && host.split('.').all(is_label))
-        .then(|| (scheme == "https", host.to_owned(), port))
-}
-
 #[cfg(test)]
 mod tests {
     use crate::translate::tests::convert;
@@ -99,7 +108,9 @@ mod tests {
             ("x-corten-ingress: Shop.test, expose: [81, 82]", r#""shop.test" 81 "a-tls""#),
             ("x-corten-ingress: 'http://shop.test:82'", r#""shop.test" 82 null"#),
             ("x-corten-ingress: shop.test", "add the container's port"),
-            ("x-corten-ingress: shop.test/path", "is not [http://]HOST"),
+            ("x-corten-ingress: ['a.test:81', b.test]", r#""a.test" 81 "a-tls""#),
+            ("x-corten-ingress: 'shop.test/a b'", "is not [http://]HOST"),
+            ("x-corten-ingress: [{host: a.test, redirect: b.test}]", "all of its names redirect"),
             ("x-corten-ingress: shop.test, ports: ['443:81']", "both need host port 443"),
         ] {
             let found = convert(&format!("services: {{a: {{image: i, {keys}}}}}")).map(|manifests| {

@@ -15,9 +15,11 @@ mod options;
 mod placement;
 mod ports;
 mod resolver;
+pub(crate) mod routes;
 mod scope;
 #[cfg(test)]
 pub(crate) mod tests;
+mod variables;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -71,11 +73,19 @@ pub(crate) struct Target {
     pub(crate) images_pending: bool,
     /// Replica counts from the command line.
     pub(crate) scale: BTreeMap<String, u64>,
+    /// The Secrets with the certificates that the project uses now, by host name.
+    pub(crate) certificates: BTreeMap<String, String>,
+    /// The random text of an application, whose variables are in Secrets. It keeps their names from revealing them.
+    pub(crate) salt: Option<String>,
 }
 
 impl Target {
-    /// Records the cluster's nodes and the project's live workloads.
-    pub(crate) fn observe(&mut self, nodes: &[Object], workloads: &[Object]) {
+    /// Records the cluster's nodes and the project's live workloads and Ingresses.
+    pub(crate) fn observe(&mut self, nodes: &[Object], workloads: &[Object], ingresses: &[Object]) {
+        for ingress in ingresses {
+            let certificate = |(host, _): (&str, &str)| Some((host.to_owned(), ingress.tls_secret(host)?.to_owned()));
+            self.certificates.extend(ingress.ingress_paths().filter_map(certificate));
+        }
         self.nodes = nodes.iter().map(|node| node.metadata().labels.clone().unwrap_or_default()).collect();
         let paths = |workload: &Object| serde_json::from_str(workload.pod_annotation(names::IMAGE_VOLUMES));
         self.image_volumes = workloads.iter().filter_map(|it| Some((it.name().to_owned(), paths(it).ok()?))).collect();
@@ -100,6 +110,7 @@ fn host_name(node: &Labels) -> Option<&str> {
     node.get(HOSTNAME_LABEL).map(String::as_str)
 }
 
+#[derive(Clone)]
 pub(crate) struct Manifests {
     pub(crate) namespace: Object,
     /// Claims, Secrets, ConfigMaps and the policies of networks.
@@ -108,10 +119,13 @@ pub(crate) struct Manifests {
     pub(crate) workloads: Vec<Workload>,
     pub(crate) external: Vec<External>,
     pub(crate) networks: Vec<Network>,
+    /// The routes of all translated services.
+    pub(crate) routes: Vec<routes::Route>,
     pub(crate) warnings: Vec<String>,
 }
 
 /// An object that the project uses but does not create.
+#[derive(Clone)]
 pub(crate) struct External {
     pub(crate) kind: Kind,
     pub(crate) name: String,
@@ -134,6 +148,7 @@ pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Ma
         workloads: Vec::new(),
         external: Vec::new(),
         networks: Vec::new(),
+        routes: routes::all(project, &scope, &target.certificates)?,
         warnings: project.warnings.clone(),
     };
     let mut translator =
@@ -144,6 +159,8 @@ pub(crate) fn translate(project: &Project, target: &Target) -> anyhow::Result<Ma
     translator.network_policies()?;
     for (name, node) in project.services() {
         let workload = translator.workload(&Service { name, id: translator.scope.name(name), node })?;
+        let routes = translator.manifests.routes.iter_mut().filter(|route| route.service == name);
+        routes.for_each(|route| route.is_served = workload.replicas > 0);
         translator.manifests.workloads.push(workload);
     }
     let lacking = target.nodes.iter().filter(|labels| !has_pod_options(labels));

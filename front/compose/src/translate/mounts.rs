@@ -30,6 +30,7 @@ pub(super) struct Mounts {
 }
 
 /// A claim that starts as a copy of a directory of the image.
+#[derive(Clone)]
 pub(crate) struct Fill {
     pub(crate) claim: String,
     pub(crate) path: String,

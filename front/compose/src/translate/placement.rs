@@ -50,6 +50,7 @@ impl Placement {
 }
 
 /// The services that share volumes or a network namespace, directly or through others. They need not be selected.
+#[derive(Clone)]
 pub(crate) struct VolumeGroup {
     pub(crate) services: Vec<String>,
     /// The strictest of their placements.

@@ -12,6 +12,7 @@ use super::{Service, Translator, names};
 use crate::load::{Node, network_owner};
 
 /// A network of the project.
+#[derive(Clone)]
 pub(crate) struct Network {
     /// Its name in the cluster.
     pub(crate) id: String,

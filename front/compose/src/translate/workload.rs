@@ -1,5 +1,6 @@
-//! The Deployment or Job of a service.
+//! The Deployment, Job or CronJob of a service.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_api::compose::DESCRIPTION_ANNOTATION;
@@ -12,22 +13,25 @@ use serde_json::{Value, json};
 use super::health::Health;
 use super::mounts::Fill;
 use super::placement::{self, Placement, VolumeGroup};
-use super::{Service, Translator, availability, has_pod_options, host_name, names};
+use super::{Service, Translator, availability, has_pod_options, host_name, names, routes};
 use crate::json::clean;
 use crate::object::{Kind, Object};
 
 /// How long a pod keeps serving after it is told to stop, while the nodes remove it from their rules and from DNS.
 pub(super) const DRAIN_SECONDS: u64 = 3;
+/// The key of a service that runs at certain times.
+const SCHEDULE_KEY: &str = "x-corten-schedule";
 const MAX_AWAITED_PORTS: usize = 64;
 const DEFAULT_GRACE_SECONDS: u64 = 10;
 /// Retries of a Job with `restart: on-failure` and no limit.
 const DEFAULT_JOB_RETRIES: u64 = 6;
 
 /// A translated service.
+#[derive(Clone)]
 pub(crate) struct Workload {
     /// Name in the Compose file.
     pub(crate) name: String,
-    /// Name of the Deployment or Job.
+    /// Name of its Deployment, Job or CronJob.
     pub(crate) id: String,
     pub(crate) object: Object,
     /// Its Services and NetworkPolicies.
@@ -43,6 +47,8 @@ pub(crate) struct Workload {
     pub(crate) must_complete: bool,
     /// The file asks for restarts, so one exit is not a failure.
     pub(crate) restarts: bool,
+    /// It serves nothing, so an exit with 0 is not a failure.
+    pub(crate) may_exit: bool,
     /// Time after which a container whose health check has not passed is unhealthy.
     pub(crate) health_timeout: Option<Duration>,
     pub(crate) dependencies: Vec<Dependency>,
@@ -75,6 +81,10 @@ impl Workload {
     pub(crate) fn is_job(&self) -> bool {
         self.object.kind() == Kind::Job
     }
+
+    pub(crate) fn is_scheduled(&self) -> bool {
+        self.object.kind() == Kind::CronJob
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,7 +100,14 @@ impl Translator<'_> {
         let node = service.node;
         let (restart, replicas) = (restart(service)?, self.replicas(service)?);
         let (must_complete, health) = (self.must_complete(service), self.health(service)?);
-        let is_job = must_complete || (restart == Restart::Never && !self.is_server(service, health.is_some()));
+        let schedule = node.text(SCHEDULE_KEY).filter(|text| !text.is_empty());
+        if schedule.is_some() && (must_complete || !node.items("ports").is_empty() || routes::has_any(node)) {
+            return Err(
+                service.error(SCHEDULE_KEY, "a scheduled service has no ports or host names, and none waits for it")
+            );
+        }
+        let is_server = self.is_server(service, health.is_some());
+        let is_job = must_complete || schedule.is_some() || (restart == Restart::Never && !is_server);
         let health = health.filter(|_| !is_job);
         if !is_job {
             self.add_restart_policy(service, restart);
@@ -99,6 +116,7 @@ impl Translator<'_> {
         let mut ports = self.ports(service)?;
         let ingress = self.ingress(service, &mut ports)?;
         let stops_first = match node.text("deploy.update_config.order") {
+            _ if schedule.is_some() => None,
             _ if self.uses_host_network(service) => Some("it uses the host's network"),
             _ if self.network_owner(node).is_some() || self.lends_network(service) => {
                 Some("it shares its network namespace")
@@ -114,6 +132,7 @@ impl Translator<'_> {
         if !is_job {
             self.add_probes(service, health.as_ref(), &ports, &mut container);
         }
+        self.hide_variables(service, &mut container)?;
         container["ports"] = json!(ports.container);
         container["volumeMounts"] = json!(mounts.mounts);
 
@@ -155,10 +174,12 @@ impl Translator<'_> {
             let retries =
                 if let Restart::OnFailure(limit) = restart { limit.unwrap_or(DEFAULT_JOB_RETRIES) } else { 0 };
             let count = (replicas != 1).then_some(replicas);
-            (
-                Kind::Job,
-                json!({"completions": count, "parallelism": count, "backoffLimit": retries, "template": template}),
-            )
+            let job =
+                json!({"completions": count, "parallelism": count, "backoffLimit": retries, "template": template});
+            match schedule {
+                Some(schedule) => (Kind::CronJob, self.schedule(service, schedule, &job)),
+                None => (Kind::Job, job),
+            }
         } else {
             let surge = node
                 .count("deploy.update_config.parallelism")
@@ -190,11 +211,27 @@ impl Translator<'_> {
             is_stateless,
             must_complete,
             restarts: matches!(restart, Restart::Always | Restart::OnFailure(_)),
+            may_exit: self.target.salt.is_some() && !is_job && !is_server && restart != Restart::Always,
             health_timeout: health.as_ref().map(Health::deadline),
             dependencies: self.dependencies(service),
             fills: mounts.fills,
             volume_group: self.volume_group(service),
             attach: node.boolean("attach") != Some(false),
+        })
+    }
+
+    /// Returns the spec of a CronJob. Like those of `run`, its Jobs are not services.
+    fn schedule(&self, service: &Service<'_>, text: &str, job: &Value) -> Value {
+        let zoned = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ=")).and_then(|rest| rest.split_once(' '));
+        let mut metadata = json!({"labels": {names::ONE_OFF: service.id}});
+        self.add_labels(&mut metadata, None, BTreeMap::new());
+        json!({
+            "schedule": zoned.map_or(text, |(_, schedule)| schedule).trim(),
+            "timeZone": zoned.map_or("Etc/UTC", |(zone, _)| zone),
+            "suspend": false,
+            "concurrencyPolicy": "Forbid",
+            "successfulJobsHistoryLimit": 1,
+            "jobTemplate": {"metadata": metadata, "spec": job},
         })
     }
 
@@ -236,7 +273,7 @@ impl Translator<'_> {
         let has = |key: &str| !service.node.items(key).is_empty();
         let exposes = !self.image_config(service).exposed_ports.is_empty();
         has("ports")
-            || service.node.text(super::ingress::KEY).is_some()
+            || service.node.get(routes::KEY).is_some()
             || has("expose")
             || (has_health_check && has("healthcheck.test"))
             || (!has("command") && !has("entrypoint") && (has_health_check || exposes))

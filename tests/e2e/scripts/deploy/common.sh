@@ -36,8 +36,11 @@ application() {
     echo "$2" > message
     printf 'FROM localhost/testbox:v1\nCOPY message /\nEXPOSE 8080\n' > Dockerfile
 }
+# Adds a second user, `colleague`, with a kubeconfig of their own.
+add_colleague() { "$CORTEN" user add colleague --role edit --namespace shop --data-dir "$DATA" > "$HOME/colleague.conf"; }
+colleague() { corten "$1" --kubeconfig "$HOME/colleague.conf" "${@:2}"; }
 
-printf '%s\n' "127.0.0.1 localhost" "$SERVER "{shop,api,pr-1}.example.com "$OUTSIDE wrong.example.com" > hosts
+printf '%s\n' "127.0.0.1 localhost" "$SERVER "{shop,api,www,staging,pr-1}.example.com "$OUTSIDE wrong.example.com" > hosts
 mount --bind hosts /etc/hosts
 # The user may not be able to enter the program's directory.
 touch corten

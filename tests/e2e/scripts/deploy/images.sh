@@ -34,11 +34,11 @@ services:
   migrate: {build: ., command: [cat, /message]}
 END
 deploy=(deploy --host web=http://shop.example.com)
-for release in 1 2 3 4 5 6; do
+for release in -1 0 1 2 3 4 5 6; do
     echo $release > message
     corten "${deploy[@]}"
 done
-same "$(manifests shop/shop-migrate)" 6
+same "$(manifests shop/shop-migrate)" 8
 for release in 7 8; do
     echo $release > message
     corten deploy -p pr-1 --ttl 1h --host web=http://pr-1.example.com
@@ -46,7 +46,7 @@ done
 echo 6 > message
 touch -d '8 days ago' "$DATA"/images/registry/shop+shop-migrate/untagged/*
 corten "${deploy[@]}"
-same "$(manifests shop/shop-migrate)" 4
+same "$(manifests shop/shop-migrate)" 6
 for release in 5 4 3; do
     corten compose rollback
     same "$(k logs job/migrate)" $release

@@ -1,4 +1,4 @@
-//! The findings of `why` about a failed deployment.
+//! The findings of `why` about an application.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -9,7 +9,6 @@ use serde::Deserialize;
 
 use crate::cluster::{Cluster, concurrently};
 use crate::object::{Kind, Object};
-use crate::translate::Manifests;
 
 /// The rollback waits for the diagnosis, because it removes the evidence.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,8 +46,8 @@ struct Evidence {
     text: String,
 }
 
-pub(super) async fn print(cluster: &Cluster, manifests: &Manifests) {
-    let objects = manifests.objects().filter(|object| object.is_workload() || object.kind() == Kind::Ingress);
+pub(in crate::commands) async fn print(cluster: &Cluster, objects: impl Iterator<Item = &Object>) {
+    let objects = objects.filter(|object| object.is_workload() || object.kind() == Kind::Ingress);
     // One for all objects, so that the waits of a large project do not add up to the timeout.
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let requests = concurrently(objects.map(async |object| Ok(diagnose(cluster, object, deadline).await)));

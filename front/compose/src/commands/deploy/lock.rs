@@ -13,7 +13,7 @@ use kube::api::{DeleteParams, Preconditions};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::compose_command;
+use super::app_command;
 use crate::cluster::{Cluster, RECHECK, Watcher};
 use crate::names;
 use crate::object::{Kind, Object};
@@ -23,7 +23,7 @@ pub(super) const DURATION: Duration = Duration::from_secs(20);
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) struct Lock {
+pub(in crate::commands) struct Lock {
     cluster: Cluster,
     pub(super) lease: Object,
     /// The time of its creation, on the server and here.
@@ -32,7 +32,7 @@ pub(super) struct Lock {
 
 impl Lock {
     /// Takes the Lease, and creates the namespace if necessary. Fails if another deployment renews it.
-    pub(super) async fn acquire(cluster: &Cluster) -> anyhow::Result<Self> {
+    pub(in crate::commands) async fn acquire(cluster: &Cluster) -> anyhow::Result<Self> {
         let user = ["USER", "USERNAME"].into_iter().find_map(std::env::var_os).unwrap_or_else(|| "a user".into());
         let holder = format!("{} (process {})", user.display(), std::process::id());
         let lease =
@@ -61,12 +61,15 @@ impl Lock {
     }
 
     /// Runs `work` for as long as the Lease can be renewed, and then releases it.
-    pub(super) async fn hold<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    pub(in crate::commands) async fn hold<T>(
+        &self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
         let result = tokio::select! {
             result = work => result,
             error = self.keep() => bail!(
-                "{error:#}\nhint: the cluster continues an update that has begun; deploy again, or run `{} rollback`",
-                compose_command(&self.cluster)
+                "{error:#}\nhint: the cluster continues an update that has begun; deploy again, or run `{}`",
+                app_command(&self.cluster, "rollback")
             ),
         };
         let uid = Some(self.lease.uid().to_owned());

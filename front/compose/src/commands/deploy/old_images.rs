@@ -3,18 +3,27 @@
 //! Invariant: the registry deletes no image that has a tag or that a workload names.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::bail;
 use corten_admin_api::repositories::Pruned;
 use corten_admin_api::routes::REPOSITORIES;
+use corten_client::Wait;
 use http::Method;
+use kube::api::ListParams;
 use serde::Deserialize;
 
 use crate::cluster::{Cluster, concurrently};
+use crate::commands::application::Application;
 use crate::commands::release;
 use crate::commands::up::plan::Plan;
 use crate::names;
-use crate::object::{Object, pods};
+use crate::object::{Kind, Object, pods};
+use crate::translate::files::Content;
+
+const DEFAULT_TAG: &str = "latest";
+/// Time for the registry to notice that the workloads are gone.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The registry's catalog, or the result of pruning.
 #[derive(Deserialize)]
@@ -34,8 +43,8 @@ pub(super) async fn prune(plan: &Plan) -> anyhow::Result<()> {
     let (releases, catalog) = tokio::try_join!(release::objects_in_namespace(cluster), catalog)?;
     let kept: BTreeSet<&str> = releases.iter().flat_map(images).collect();
     let release = async |repository: &&str| match repository.starts_with(&directory) {
-        true => untag(cluster, repository).await,
-        false => request(cluster, "replacedIn", repository, &kept).await,
+        true => untag(cluster, repository, DEFAULT_TAG).await,
+        false => request(cluster, "replacedIn", repository, &kept).await.map(drop),
     };
     concurrently(built.iter().map(release)).await?;
     let previews = catalog.repositories.iter().flatten().filter(|name| name.starts_with(&directory));
@@ -47,20 +56,77 @@ fn images(workload: &Object) -> impl Iterator<Item = &str> {
     copies.chain([pods::image(workload)])
 }
 
-/// Leaves the image of a preview to its workloads.
-async fn untag(cluster: &Cluster, repository: &str) -> anyhow::Result<()> {
-    let request = http::Request::delete(format!("/v2/{repository}/manifests/latest")).body(Vec::new())?;
-    Ok(cluster.api.bytes(request).await.map(drop)?)
+/// Returns the repositories and tags that the stored releases of an application have built or copied to.
+pub(in crate::commands) async fn built_by(
+    cluster: &Cluster,
+    application: &Application,
+) -> anyhow::Result<BTreeSet<(String, String)>> {
+    let records = release::records(cluster).await?;
+    let earlier = Vec::from_iter(records.iter().filter_map(|record| release::decode(record).ok()?.application));
+    let mut found = BTreeSet::new();
+    for definition in earlier.iter().chain([application]).filter_map(|application| application.definition.as_ref()) {
+        let remote =
+            definition.images.values().filter(|it| it.local.as_ref().is_some_and(|it| it.architecture.is_some()));
+        for image in remote {
+            let tag =
+                image.name.rsplit_once(':').map(|(_, tag)| tag).filter(|tag| !tag.contains('/') && !image.is_copy);
+            found.extend(image.pinned().map(|reference| (reference, tag.unwrap_or(DEFAULT_TAG))));
+        }
+        for (_, content) in &definition.files {
+            if let Content::Image(reference) = content {
+                found.insert((reference.clone(), DEFAULT_TAG));
+            }
+        }
+    }
+    let named = found.iter().map(|(reference, tag)| (names::repository(reference).to_owned(), (*tag).to_owned()));
+    // The record could name any repository.
+    Ok(named.filter(|(repository, _)| repository.starts_with(&format!("{}/", cluster.namespace))).collect())
 }
 
-/// Prunes a repository, which `parameter` selects, except for the `kept` images.
-async fn request(cluster: &Cluster, parameter: &str, repository: &str, kept: &BTreeSet<&str>) -> anyhow::Result<()> {
-    let kept = kept.iter().filter(|image| names::repository(image) == repository);
+/// Deletes the images of a project that has been removed, except those that another project runs or can return to.
+pub(in crate::commands) async fn free(cluster: &Cluster, built: &BTreeSet<(String, String)>) -> anyhow::Result<()> {
+    let mut others = release::objects_in_namespace(cluster).await?;
+    for kind in Kind::WORKLOADS {
+        others.extend(cluster.select(kind, &ListParams::default()).await?);
+    }
+    let kept: BTreeSet<&str> = others.iter().flat_map(images).collect();
+    let is_shared = |repository: &str| kept.iter().any(|image| names::repository(image) == repository);
+    for (repository, tag) in built.iter().filter(|(repository, _)| !is_shared(repository)) {
+        untag(cluster, repository, tag).await?;
+    }
+    let mut wait = Wait::new(RELEASE_TIMEOUT, Duration::from_millis(100));
+    for repository in BTreeSet::from_iter(built.iter().map(|(repository, _)| repository)) {
+        if is_shared(repository) {
+            eprintln!("images {repository}: kept for another project");
+            continue;
+        }
+        while request(cluster, "prefix", repository, &kept).await? > 0 && wait.pause().await {}
+        let is_used = request(cluster, "prefix", repository, &kept).await? > 0;
+        eprintln!("images {repository}: {}", if is_used { "kept for a workload that names them" } else { "removed" });
+    }
+    Ok(())
+}
+
+/// Leaves an image to the workloads that name it.
+async fn untag(cluster: &Cluster, repository: &str, tag: &str) -> anyhow::Result<()> {
+    let request = http::Request::delete(format!("/v2/{repository}/manifests/{tag}")).body(Vec::new())?;
+    match cluster.api.bytes(request).await {
+        Err(error) if error.code() != Some(404) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Prunes a repository, which `parameter` selects, except for the `kept` images. Returns how many images only workloads
+/// have kept.
+async fn request(cluster: &Cluster, parameter: &str, repository: &str, kept: &BTreeSet<&str>) -> anyhow::Result<usize> {
+    let kept =
+        kept.iter().filter(|image| format!("{}/", names::repository(image)).starts_with(&format!("{repository}/")));
     let pairs = kept.filter_map(|image| Some(("keep", image.split_once('@')?.1))).chain([(parameter, repository)]);
     let query = Vec::from_iter(pairs.map(|(name, value)| (name, Some(value))));
     let response: Repositories<Pruned> = cluster.api.json(Method::POST, REPOSITORIES.path(), &query).await?;
-    match response.repositories.into_iter().flatten().find_map(|pruned| pruned.error) {
+    let results = response.repositories.unwrap_or_default();
+    match results.iter().find_map(|pruned| pruned.error.as_ref()) {
         Some(error) => bail!("{error}"),
-        None => Ok(()),
+        None => Ok(results.iter().map(|pruned| pruned.in_use).sum()),
     }
 }

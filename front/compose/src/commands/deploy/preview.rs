@@ -12,7 +12,7 @@ use anyhow::ensure;
 use corten_base::{Timestamp, duration};
 use serde_json::{Value, json};
 
-use super::compose_command;
+use super::app_command;
 use super::lock::Lock;
 use super::site::Sites;
 use crate::cluster::{Cluster, EXPIRY};
@@ -55,8 +55,8 @@ impl<'a> Preview<'a> {
         let Some(ttl) = ttl else {
             ensure!(
                 job.is_none(),
-                "{project} is a preview: add --ttl, or remove it with `{} down -v`",
-                compose_command(cluster)
+                "{project} is a preview: add --ttl, or remove it with `{}`",
+                app_command(cluster, "remove")
             );
             return Ok(None);
         };
@@ -71,13 +71,7 @@ impl<'a> Preview<'a> {
 
     /// Starts the TTL, also for the certificates that were issued for the preview.
     pub(super) async fn schedule(&self, sites: &Sites<'_>) -> anyhow::Result<()> {
-        for name in sites.secrets() {
-            if let Some(secret) = self.cluster.get(Kind::Secret, name).await?
-                && secret.created()? >= self.job.created()?
-            {
-                self.cluster.merge(&secret, &json!({"metadata": {"ownerReferences": self.job.as_owner()}})).await?;
-            }
-        }
+        adopt_certificates(self.cluster, sites).await?;
         let end = self.expire_after(self.ttl).await?;
         eprintln!("the preview and its volumes will be removed at {end:.0}");
         Ok(())
@@ -91,13 +85,26 @@ impl<'a> Preview<'a> {
     }
 }
 
+/// Has the certificates that were issued for a preview expire with it.
+pub(in crate::commands) async fn adopt_certificates(cluster: &Cluster, sites: &Sites<'_>) -> anyhow::Result<()> {
+    let Some(job) = cluster.expiry().await? else { return Ok(()) };
+    for name in sites.secrets() {
+        if let Some(secret) = cluster.get(Kind::Secret, name).await?
+            && secret.created()? >= job.created()?
+        {
+            cluster.merge(&secret, &json!({"metadata": {"ownerReferences": job.as_owner()}})).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn create(cluster: &Cluster, ttl: Duration) -> anyhow::Result<Object> {
     let project = &cluster.project;
     ensure!(
         cluster.scope.is_shared(),
         "a preview cannot have the name of its namespace {project}: choose another with -p"
     );
-    if let Some(object) = cluster.list(&[Kind::Deployment, Kind::Job, Kind::Claim]).await?.first() {
+    if let Some(object) = cluster.list(&[&Kind::WORKLOADS[..], &[Kind::Claim]].concat()).await?.first() {
         ensure!(!object.is_terminating(), "{project} is being removed: try again shortly");
         anyhow::bail!(
             "{project} exists and is not a preview, so --ttl would delete {} {}: choose another name with -p",

@@ -4,7 +4,8 @@
 //! to this namespace, and not to a former server. The same Ingress then orders the certificate, so a wrong DNS record
 //! costs no failed order. It is deleted with the deployment's Lease.
 
-use std::cell::Cell;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -14,40 +15,48 @@ use corten_api::well_known::INGRESS_CLASS;
 use corten_base::{Backoff, Random};
 use corten_client::Wait;
 use corten_http::{Proxies, Trust};
+use http::StatusCode;
+use http::header::{COOKIE, LOCATION, SET_COOKIE};
 use kube::api::ListParams;
 use serde_json::{Value, json};
+use url::Url;
 
-use super::Arguments;
+use super::Checks;
 use super::lock::Lock;
 use crate::cluster::{Cluster, concurrently};
 use crate::commands::live;
-use crate::load::Project;
 use crate::names;
 use crate::object::{Kind, Object, text};
-use crate::translate::ingress;
+use crate::translate::routes::Route;
+use crate::translate::{Manifests, ingress};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the proxy to start, or to load a route or certificate; and for a ready service to respond.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The limit of browsers.
+const MAX_REDIRECTS: usize = 20;
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_mins(5);
 /// The events of an Ingress after which waiting does not help.
 const FATAL_REASONS: [&str; 4] = ["CertificateFailed", "HostnameConflict", "RouteRefused", "TooManyRules"];
 /// The start of the proxy's own response for an unknown host or path.
 const NO_ROUTE: &[u8] = b"404 no route matches";
 
-pub(super) struct Sites<'a> {
-    arguments: &'a Arguments,
+pub(in crate::commands) struct Sites<'a> {
+    checks: &'a Checks,
+    /// The path that must respond with a status below 400.
+    check_path: Option<String>,
     cluster: &'a Cluster,
     lock: &'a Lock,
-    all: Vec<Site>,
+    all: OnceCell<Vec<Site>>,
 }
 
 struct Site {
+    route: Route,
     host: String,
+    /// The scheme and the host name.
     url: String,
-    /// The Secret with its certificate, if it has HTTPS.
-    secret: Option<String>,
-    is_verified: Cell<bool>,
+    /// The Ingress that has the route, if its service is being applied.
+    ingress: Option<String>,
 }
 
 pub(super) fn parse_path(text: &str) -> Result<String, &'static str> {
@@ -55,75 +64,125 @@ pub(super) fn parse_path(text: &str) -> Result<String, &'static str> {
 }
 
 impl<'a> Sites<'a> {
-    pub(super) fn new(arguments: &'a Arguments, project: &Project, cluster: &'a Cluster, lock: &'a Lock) -> Self {
-        // The translation reports invalid values.
-        let hosts = project.services().filter_map(|(name, it)| Some((name, ingress::parse(it.text(ingress::KEY)?)?)));
-        let all = hosts.map(|(service, (is_tls, host, _))| Site {
-            url: format!("{}://{host}", if is_tls { "https" } else { "http" }),
-            host,
-            secret: is_tls.then(|| ingress::secret_name(&cluster.scope.name(service))),
-            is_verified: Cell::new(false),
-        });
-        Self { arguments, cluster, lock, all: all.collect() }
+    pub(in crate::commands) fn new(
+        checks: &'a Checks,
+        check_path: Option<String>,
+        cluster: &'a Cluster,
+        lock: &'a Lock,
+    ) -> Self {
+        Self { checks, check_path, cluster, lock, all: OnceCell::new() }
     }
 
+    fn all(&self) -> &[Site] {
+        self.all.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the URLs that do not redirect.
     pub(super) fn urls(&self) -> Vec<String> {
-        self.all.iter().map(|site| site.url.clone()).collect()
+        let routes = self.all().iter().map(|site| &site.route);
+        routes.filter(|route| route.redirect.is_none()).map(|route| route.address.url()).collect()
     }
 
     pub(super) fn secrets(&self) -> impl Iterator<Item = &str> {
-        self.all.iter().filter_map(|site| site.secret.as_deref())
+        self.all().iter().filter_map(|site| site.route.secret.as_deref())
     }
 
-    /// Checks that no other application has the host names, and verifies those that the project does not serve yet.
-    pub(super) async fn prepare(&self) -> anyhow::Result<()> {
-        let cluster = self.cluster;
+    /// Checks that no other application has the routes, and verifies the host names that the project does not serve yet.
+    pub(super) async fn prepare(&self, manifests: &Manifests) -> anyhow::Result<()> {
+        let site = |route: &Route| {
+            let ingress = manifests.objects().find(|object| serves(object, route)).map(|it| it.name().to_owned());
+            let (host, url) = (route.address.host.clone(), route.address.origin());
+            Site { route: route.clone(), host, url, ingress }
+        };
+        let (all, cluster) = (self.all.get_or_init(|| manifests.routes.iter().map(site).collect()), self.cluster);
         let ingresses = cluster.select(Kind::Ingress, &ListParams::default()).await?;
-        let prepare = async |site: &Site| {
-            let (own, others): (Vec<&Object>, Vec<&Object>) = (ingresses.iter())
-                .filter(|ingress| serves(ingress, &site.host))
-                .partition(|ingress| ingress.label(names::PROJECT) == cluster.project);
-            if let Some(other) = others.first().filter(|_| own.is_empty()) {
+        let (own, others): (Vec<&Object>, Vec<&Object>) =
+            ingresses.iter().partition(|ingress| ingress.label(names::PROJECT) == cluster.project);
+        let mut new: Vec<&Site> = Vec::new();
+        for site in all {
+            // The proxy prefers the older one.
+            let ours = own
+                .iter()
+                .find(|it| serves(it, &site.route) && site.ingress.as_deref().is_none_or(|name| it.name() == name));
+            let wins = |other: &Object| ours.is_none_or(|ours| other.created().ok() < ours.created().ok());
+            if let Some(other) = others.iter().find(|other| serves(other, &site.route) && wins(other)) {
                 let hint = match other.label(names::PROJECT) {
                     "" => "delete that".to_owned(),
                     project => format!("update that project with -p {project}"),
                 };
-                bail!("Ingress {} already serves {}: choose another host, or {hint}", other.name(), site.host);
+                bail!(
+                    "Ingress {} already serves {}: choose another host, or {hint}",
+                    other.name(),
+                    site.route.address.name()
+                );
             }
-            let is_served = own.iter().any(|it| it.tls_secret() == site.secret.as_deref());
-            if is_served || self.arguments.no_check {
-                return Ok(());
+            let is_served =
+                |it: &&Object| has_host(it, &site.host) && it.tls_secret(&site.host) == site.route.secret.as_deref();
+            if !self.checks.no_check && !own.iter().any(is_served) && new.iter().all(|other| other.host != site.host) {
+                new.push(site);
             }
-            for plain in own.iter().filter(|ingress| ingress.ingress_spec().tls.is_none()) {
+        }
+        let verify = async |site: &Site| {
+            for plain in own.iter().filter(|it| has_host(it, &site.host) && it.tls_secret(&site.host).is_none()) {
                 // It must not redirect before there is a certificate. The rollout removes the annotation.
                 cluster.apply(&live::portable(plain)?.annotated("ingress.corten.dev/ssl-redirect", "false")?).await?;
             }
             self.verify(site).await
         };
-        concurrently(self.all.iter().map(prepare)).await.map(drop)
+        concurrently(new.into_iter().map(verify)).await.map(drop)
     }
 
-    /// Waits until the services respond at their URLs. Call it when only the new pods are left.
+    /// Waits until the services respond at their URLs. Call it when only the new pods and routes are left.
     pub(super) async fn check(&self) -> anyhow::Result<()> {
-        let (path, limit) = self.arguments.check_path.as_deref().map_or(("/", 500), |path| (path, 400));
-        for site in self.all.iter().filter(|_| !self.arguments.no_check) {
-            if !site.is_verified.get() {
-                self.verify(site).await?;
+        let sites = self.all().iter().filter(|_| !self.checks.no_check);
+        let hosts: BTreeMap<&str, &Site> = sites.clone().map(|site| (&*site.host, site)).collect();
+        // A proxy that has this route has the earlier changes too.
+        concurrently(hosts.into_values().map(|site| self.verify(site))).await?;
+        for Site { route, url, .. } in sites.filter(|site| site.route.is_served) {
+            let chosen = self.check_path.as_deref().filter(|_| route.address.path == "/" && route.redirect.is_none());
+            let (path, limit) = chosen.map_or((&*route.address.path, 500), |path| (path, 400));
+            let url = format!("{url}{path}");
+            let status = self.retry(None, ROUTE_TIMEOUT, async || self.request(&url, limit).await).await?;
+            let status = status.with_context(|| format!("{url} does not work"))?;
+            eprintln!("{url}: {status}");
+            if status == 400 {
+                eprintln!("hint: the application may not accept this host name, as with Django's ALLOWED_HOSTS");
             }
-            let url = format!("{}{path}", site.url);
-            let request = async || {
-                let mut response = get(&url, Trust::System).await?;
-                let status = response.status();
-                ensure!(status.as_u16() < limit, "it responds with {status}");
-                let is_unrouted =
-                    status == 404 && response.chunk().await?.is_some_and(|body| body.starts_with(NO_ROUTE));
-                ensure!(!is_unrouted, "the ingress proxy has no route for it");
-                eprintln!("{url}: {status}");
-                Ok(())
-            };
-            self.retry(None, ROUTE_TIMEOUT, request).await?.with_context(|| format!("{url} does not work"))?;
         }
         Ok(())
+    }
+
+    /// Returns the first status of a URL, if that of its redirects within the project ends below `limit`.
+    async fn request(&self, url: &str, limit: u16) -> anyhow::Result<StatusCode> {
+        let (mut url, mut first, mut cookies) = (Url::parse(url)?, None, BTreeMap::<String, String>::new());
+        for _ in 0..MAX_REDIRECTS {
+            let cookie = Vec::from_iter(cookies.iter().map(|(name, value)| format!("{name}={value}"))).join("; ");
+            let response = get(url.as_str(), Trust::System, &cookie).await;
+            let place = if first.is_some() { format!("it redirects to {url}, which") } else { "it".to_owned() };
+            let mut response =
+                if first.is_some() { response.with_context(|| format!("{place} fails"))? } else { response? };
+            let (status, headers) = (response.status(), response.headers());
+            let first = *first.get_or_insert(status);
+            let set = headers
+                .get_all(SET_COOKIE)
+                .iter()
+                .filter_map(|it| it.to_str().ok()?.split(';').next()?.split_once('='));
+            cookies.extend(set.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            let next = headers.get(LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
+            let is_ours = |next: &Url| self.all().iter().any(|site| next.host_str() == Some(&site.host));
+            if let Some(next) = next.filter(|next| status.is_redirection() && is_ours(next)) {
+                url = next;
+                continue;
+            }
+            ensure!(status.as_u16() < limit, "{place} responds with {status}");
+            let is_unrouted = status == 404 && response.chunk().await?.is_some_and(|body| body.starts_with(NO_ROUTE));
+            ensure!(!is_unrouted, "the ingress proxy has no route for {url}");
+            return Ok(first);
+        }
+        bail!(
+            "it redirects to {url} without end\nhint: the ingress proxy ends HTTPS and sends plain HTTP, so the service must \
+             not redirect to HTTPS itself, or must trust the header X-Forwarded-Proto"
+        )
     }
 
     /// Waits until a host name leads to this namespace, and has a certificate that this machine trusts.
@@ -138,15 +197,15 @@ impl<'a> Sites<'a> {
             .create(&Object::of(Kind::Ingress, self.temporary_ingress(site, &token, &path, &location))?)
             .await?;
         let probe = async |trust: Trust| {
-            let response = get(&format!("{}{path}", site.url), trust).await?;
-            let is_ours = response.headers().get(http::header::LOCATION).is_some_and(|found| *found == *location);
+            let response = get(&format!("{}{path}", site.url), trust, "").await?;
+            let is_ours = response.headers().get(LOCATION).is_some_and(|found| *found == *location);
             ensure!(is_ours, "another server responds, with {}", response.status());
             Ok(())
         };
         if let Err(error) = self.retry(Some(&ingress), ROUTE_TIMEOUT, async || probe(Trust::Insecure).await).await? {
             bail!("{host} does not lead to this cluster: {error:#}\nhint: {}", self.dns_hint(host, &ingress).await?);
         }
-        if let Some(secret) = &site.secret
+        if let Some(secret) = &site.route.secret
             && probe(Trust::System).await.is_err()
         {
             eprintln!("{host}: waiting for a certificate");
@@ -172,7 +231,6 @@ impl<'a> Sites<'a> {
             let trusted = self.retry(Some(&ingress), ROUTE_TIMEOUT, async || probe(Trust::System).await).await?;
             trusted.with_context(|| format!("cannot verify the certificate of {host}"))?;
         }
-        site.is_verified.set(true);
         Ok(())
     }
 
@@ -187,18 +245,18 @@ impl<'a> Sites<'a> {
             "spec": {
                 "ingressClassName": INGRESS_CLASS,
                 "rules": [{"host": site.host, "http": {"paths": [path]}}],
-                "tls": site.secret.as_ref().map(|secret| json!([{"hosts": [site.host], "secretName": secret}])),
+                "tls": site.route.secret.as_ref().map(|secret| json!([{"hosts": [site.host], "secretName": secret}])),
             },
         })
     }
 
     /// Repeats an attempt until the timeout, and returns its last result. Fails at a fatal event of `ingress`.
-    async fn retry(
+    async fn retry<T>(
         &self,
         ingress: Option<&Object>,
         timeout: Duration,
-        attempt: impl AsyncFn() -> anyhow::Result<()>,
-    ) -> anyhow::Result<anyhow::Result<()>> {
+        attempt: impl AsyncFn() -> anyhow::Result<T>,
+    ) -> anyhow::Result<anyhow::Result<T>> {
         let mut wait =
             Wait::with_backoff(timeout, Backoff::new(Duration::from_millis(50), 2, Duration::from_millis(500)));
         loop {
@@ -244,10 +302,13 @@ impl<'a> Sites<'a> {
     }
 }
 
-/// Whether an Ingress has a rule for the root of a host.
-fn serves(ingress: &Object, host: &str) -> bool {
-    let rules = ingress.ingress_rules().filter(|rule| text(&rule.host) == host);
-    rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).any(|path| text(&path.path) == "/")
+/// Whether an Ingress has a rule for the host and path of a route.
+fn serves(ingress: &Object, route: &Route) -> bool {
+    ingress.ingress_paths().any(|rule| rule == (&*route.address.host, &*route.address.path))
+}
+
+fn has_host(ingress: &Object, host: &str) -> bool {
+    ingress.ingress_paths().any(|(other, _)| other == host)
 }
 
 /// The certificate is for the host, but from an unknown CA.
@@ -256,12 +317,13 @@ fn serves(ingress: &Object, host: &str) -> bool {
 struct Untrusted;
 
 /// Sends a request on a new connection, and follows no redirect.
-async fn get(url: &str, trust: Trust) -> anyhow::Result<reqwest::Response> {
+async fn get(url: &str, trust: Trust, cookie: &str) -> anyhow::Result<reqwest::Response> {
     use corten_http::CertificateError::{self, UnknownAuthority};
 
     let builder = corten_http::client_builder(trust.tls_config(&[b"http/1.1"]), Proxies::environment());
     let client = builder.redirect(reqwest::redirect::Policy::none()).timeout(REQUEST_TIMEOUT).build()?;
-    client.get(url).send().await.map_err(|error| match CertificateError::find(&error) {
+    let request = if cookie.is_empty() { client.get(url) } else { client.get(url).header(COOKIE, cookie) };
+    request.send().await.map_err(|error| match CertificateError::find(&error) {
         Some(UnknownAuthority) => anyhow!(Untrusted),
         _ => anyhow!(corten_http::causes(&error).last().map(ToString::to_string).unwrap_or_default()),
     })

@@ -1,24 +1,43 @@
 //! The steps of a deployment, and the way back from each.
 
-use anyhow::{Context, anyhow};
+use std::cell::Cell;
 
+use anyhow::{Context, anyhow, ensure};
+use tokio::sync::{OnceCell, oneshot};
+
+use super::review::{self, Review};
 use super::site::Sites;
-use super::{Arguments, compose_command, findings, old_images};
+use super::{Checks, app_command, findings, old_images};
 use crate::cluster::{Cluster, Watcher};
+use crate::commands::application::Application;
 use crate::commands::release::Release;
-use crate::commands::up::images;
-use crate::commands::up::plan::{Plan, Request};
+use crate::commands::up::plan::{Plan, Request, Reviewer};
 use crate::commands::up::rollout::{Rollout, Until};
+use crate::commands::up::stored::Purpose;
+use crate::commands::up::{images, prune};
 use crate::commands::{Connection, Signals, live, release, rollback, wait_timeout};
 use crate::load::Project;
 use crate::object::{Kind, Object, count};
+use crate::translate::Manifests;
 
-pub(super) struct Update<'a> {
-    pub(super) arguments: &'a Arguments,
-    pub(super) project: &'a Project,
-    pub(super) cluster: &'a Cluster,
-    pub(super) connection: &'a Connection,
-    pub(super) sites: &'a Sites<'a>,
+pub(in crate::commands) struct Update<'a> {
+    pub(in crate::commands) source: Source<'a>,
+    /// The record with the new settings, and as it was read.
+    pub(in crate::commands) application: &'a Application,
+    pub(in crate::commands) previous: &'a Application,
+    /// What the history calls the release.
+    pub(in crate::commands) summary: &'a str,
+    pub(in crate::commands) checks: &'a Checks,
+    pub(in crate::commands) cluster: &'a Cluster,
+    pub(in crate::commands) connection: &'a Connection,
+    pub(in crate::commands) sites: &'a Sites<'a>,
+}
+
+/// Where the services come from.
+#[derive(Clone, Copy)]
+pub(in crate::commands) enum Source<'a> {
+    Files { project: &'a Project, remove_orphans: bool, is_confirmed: bool },
+    Stored,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +45,7 @@ pub(super) struct Update<'a> {
 struct Interrupted;
 
 impl Update<'_> {
-    pub(super) async fn run(&self, signals: &mut Signals) -> anyhow::Result<()> {
+    pub(in crate::commands) async fn run(&self, signals: &mut Signals) -> anyhow::Result<()> {
         let (prepared, record) =
             tokio::join!(interruptible(signals, Box::pin(self.prepare())), release::begin(self.cluster));
         let (mut plan, existing, watcher) = match prepared {
@@ -40,19 +59,23 @@ impl Update<'_> {
                 return Err(error);
             }
         };
-        if let [only] = &mut plan.manifests.workloads[..] {
+        match &mut plan.manifests.workloads[..] {
+            [] => eprintln!("no running service is affected"),
             // It waits for no other service, so its first exit is a failure.
-            only.restarts = false;
+            [only] => only.restarts = false,
+            _ => {}
         }
-        warn_of_lost_variables(&plan, &existing);
         let mut result = Box::pin(self.roll_out(&mut plan, &existing, watcher, signals)).await;
         if result.is_ok() {
-            result = plan.finish(self.connection).await.context("the new release is serving, but the cleanup failed");
-        } else if let Err(error) = interruptible(signals, Box::pin(self.restore(&existing))).await {
-            eprintln!("warning: cannot roll back: {error:#}; run `{} rollback`", compose_command(self.cluster));
+            let finished = plan.finish(self.connection, self.summary).await;
+            result = finished.context("the new release is serving, but the cleanup failed");
+        } else if let Err(error) = interruptible(signals, Box::pin(self.restore(&plan, &existing))).await {
+            eprintln!("warning: cannot roll back: {error:#}; run `{}`", app_command(self.cluster, "rollback"));
             return result;
         }
-        if let Err(error) = interruptible(signals, Box::pin(old_images::prune(&plan))).await {
+        if !plan.is_stored
+            && let Err(error) = interruptible(signals, Box::pin(old_images::prune(&plan))).await
+        {
             eprintln!("warning: cannot delete the images of earlier deployments: {error:#}");
         }
         result
@@ -60,17 +83,11 @@ impl Update<'_> {
 
     /// Builds the images and checks the new host names. Returns the project's objects too.
     async fn prepare(&self) -> anyhow::Result<(Plan, Vec<Object>, Watcher)> {
-        let remove_orphans = self.arguments.remove_orphans;
-        let request = Request { images: images::Options::always_build(), remove_orphans, ..Request::default() };
-        let (done, mut finished) = tokio::sync::oneshot::channel::<()>();
+        let (done, mut finished) = oneshot::channel::<()>();
+        let existing = OnceCell::new();
         let work = async {
             let _done = done;
-            tokio::try_join!(
-                Box::pin(Plan::new(self.project, self.cluster.clone(), self.connection, &request)),
-                live::objects(self.cluster),
-                self.cluster.list(&[Kind::Claim, Kind::Secret, Kind::ConfigMap]),
-                Box::pin(self.sites.prepare()),
-            )
+            tokio::try_join!(Box::pin(self.plan(&existing)), existing.get_or_try_init(|| self.read_existing()))
         };
         let watch = async {
             let mut watcher = Rollout::watch(self.cluster).await?;
@@ -81,9 +98,54 @@ impl Update<'_> {
                 }
             }
         };
-        let ((plan, mut existing, shared, ()), watcher) = tokio::try_join!(work, watch)?;
-        existing.extend(shared);
-        Ok((plan, existing, watcher))
+        let ((plan, existing), watcher) = tokio::try_join!(work, watch)?;
+        Ok((plan, existing.clone(), watcher))
+    }
+
+    async fn read_existing(&self) -> anyhow::Result<Vec<Object>> {
+        let cluster = self.cluster;
+        let shared = cluster.list(&[Kind::Claim, Kind::Secret, Kind::ConfigMap]);
+        let user = async { Ok(cluster.user().await) };
+        let (objects, shared, current, _) =
+            tokio::try_join!(live::objects(cluster), shared, Application::read(cluster), user)?;
+        ensure!(
+            current.and_then(|current| current.resource_version) == self.previous.resource_version,
+            "the application has changed since this command began: run it again"
+        );
+        Ok([objects, shared].concat())
+    }
+
+    async fn plan(&self, existing: &OnceCell<Vec<Object>>) -> anyhow::Result<Plan> {
+        let (cluster, application) = (self.cluster, self.application);
+        let Source::Files { project, remove_orphans, is_confirmed } = self.source else {
+            let plan =
+                Plan::stored(application, Purpose::Update(self.previous), cluster.clone(), self.connection).await?;
+            return self.sites.prepare(&plan.manifests).await.map(|()| plan);
+        };
+        let (reviewed, draft) = oneshot::channel();
+        let reviewed = &Cell::new(Some(reviewed));
+        let review: &Reviewer<'_> = &move |project: Project, draft: Manifests| {
+            Box::pin(async move {
+                let review = Review {
+                    project: &project,
+                    draft: &draft,
+                    existing: existing.get_or_try_init(|| self.read_existing()).await?,
+                    previous: self.previous.definition.as_ref(),
+                    repository: review::repository(&project.directory),
+                    author: cluster.user().await,
+                    removes_orphans: remove_orphans,
+                };
+                review::confirm(&review.consequences(), is_confirmed).await?;
+                if let Some(reviewed) = reviewed.take() {
+                    let _ = reviewed.send(draft);
+                }
+                Ok(())
+            })
+        };
+        let images = images::Options::always_build();
+        let request = Request { images, remove_orphans, application: Some(application), ..Request::default() };
+        let plan = Box::pin(Plan::reviewed(project, cluster.clone(), self.connection, &request, review));
+        Ok(tokio::try_join!(plan, async { self.sites.prepare(&draft.await?).await })?.0)
     }
 
     /// Rolls the services out and requests their URLs. A failure restores the updates that have not finished.
@@ -103,16 +165,19 @@ impl Update<'_> {
         let mut rollout = plan.rollout_with(watcher);
         rollout.existing = changes_only_workloads.then_some(existing);
         let attempt = async {
-            rollout.attempt(Until::Done, wait_timeout(self.arguments.wait_timeout)).await?;
+            rollout.attempt(Until::Done, wait_timeout(self.checks.wait_timeout)).await?;
             if changes_only_workloads {
                 // They may have lost fields.
                 plan.apply_shared().await?;
+            }
+            if existing.iter().any(|object| prune::is_superseded(&plan.manifests, object)) {
+                prune::release_routes(self.cluster, &plan.manifests).await?;
             }
             self.sites.check().await
         };
         let Err(error) = interruptible(signals, Box::pin(attempt)).await else { return Ok(()) };
         if !error.is::<Interrupted>() {
-            findings::print(self.cluster, &plan.manifests).await;
+            findings::print(self.cluster, plan.manifests.objects()).await;
         }
         if let Err(error) = interruptible(signals, Box::pin(rollout.roll_back())).await {
             eprintln!("warning: {error:#}");
@@ -121,10 +186,19 @@ impl Update<'_> {
     }
 
     /// Returns the whole project to its last release, if that was serving.
-    async fn restore(&self, existing: &[Object]) -> anyhow::Result<()> {
+    async fn restore(&self, plan: &Plan, existing: &[Object]) -> anyhow::Result<()> {
         let cluster = self.cluster;
-        if existing.iter().all(|object| count(object.deployment_status().ready_replicas) == 0) {
-            eprintln!("there is no release to return to; see `{} logs`, or use `down`", compose_command(cluster));
+        let has_failed_before = self.previous.definition.is_some() && !self.previous.is_complete();
+        if has_failed_before || existing.iter().all(|object| count(object.deployment_status().ready_replicas) == 0) {
+            // The failed release stays, so that `app env set` can repair it.
+            if let Some(mut application) = plan.application.clone()
+                && !cluster.list(&Kind::WORKLOADS).await?.is_empty()
+            {
+                application.definition.iter_mut().for_each(|definition| definition.revisions.clear());
+                let summary = format!("{} (failed)", self.summary);
+                release::announce(cluster, application, &summary, &release::records(cluster).await?).await?;
+            }
+            eprintln!("there is no release to return to; see `{}`", app_command(cluster, "logs"));
             return Ok(());
         }
 
@@ -139,7 +213,8 @@ impl Update<'_> {
             release.objects = before;
         }
         if !release::is_current(cluster, &release).await? {
-            rollback::restore(cluster, self.connection, &release, record.as_ref(), rollback::Jobs::Skip, None).await?;
+            let manifests = rollback::restore(cluster, self.connection, &release, rollback::Jobs::Skip, None).await?;
+            rollback::finish(cluster, self.connection, &manifests, record.as_slice()).await?;
         } else if let Some(record) = &record {
             cluster.delete(record).await?;
         }
@@ -158,19 +233,5 @@ async fn interruptible<T>(signals: &mut Signals, work: impl Future<Output = anyh
     tokio::select! {
         result = work => result,
         () = signals.next() => Err(anyhow!(Interrupted)),
-    }
-}
-
-/// Options are not stored, so a forgotten `--env` removes its variable.
-fn warn_of_lost_variables(plan: &Plan, existing: &[Object]) {
-    fn variables(workload: &Object) -> impl Iterator<Item = &str> {
-        workload.container().env.iter().flatten().map(|variable| &*variable.name)
-    }
-    for workload in &plan.manifests.workloads {
-        let before = existing.iter().filter(|old| old.name() == workload.id).flat_map(variables);
-        let lost: Vec<&str> = before.filter(|old| variables(&workload.object).all(|new| new != *old)).collect();
-        if !lost.is_empty() {
-            eprintln!("warning: {} no longer has the variables {}", workload.name, lost.join(", "));
-        }
     }
 }

@@ -141,6 +141,21 @@ pub(in crate::commands) fn prepare(workload: &mut Object, live: Option<&Object>)
     Ok(warnings)
 }
 
+/// Gives the bind mounts of a workload the types that the live one has. Unlike [`prepare`], it creates nothing.
+pub(super) fn keep_types(workload: &mut Object, live: Option<&Object>) -> anyhow::Result<()> {
+    let mut json = workload.json().clone();
+    for (index, volume) in pods::volumes(workload).enumerate() {
+        let is_same = |old: &&HostPathVolumeSource| volume.host_path.as_ref().is_some_and(|new| new.path == old.path);
+        if let Some(old) =
+            live.into_iter().flat_map(host_paths).find(is_same).filter(|old| !text(&old.type_).is_empty())
+        {
+            template_mut(&mut json)["spec"]["volumes"][index]["hostPath"]["type"] = json!(old.type_);
+        }
+    }
+    *workload = Object::new(json)?;
+    Ok(())
+}
+
 /// Returns the `hostPath` types of a workload.
 pub(super) fn types(workload: &Object) -> impl Iterator<Item = &str> {
     host_paths(workload).map(|source| text(&source.type_)).filter(|kind| !kind.is_empty())

@@ -81,7 +81,7 @@ pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Object
             *context = format!("docker-image://{}", project.image(base));
         }
     }
-    let running = workload_of(live, name).and_then(|it| it.pod_spec().node_selector.as_ref()?.get(names::ARCHITECTURE));
+    let running = workload_of(live, name).and_then(architecture);
     let inline = build.text("dockerfile_inline").map(|text| Dockerfile::Inline(text.into()));
     let file = build.text("dockerfile").map(|file| Dockerfile::Path(Path::new(context).join(file)));
     Ok(Options {
@@ -94,12 +94,17 @@ pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Object
         contexts: additional_contexts,
         extra_hosts: list("extra_hosts").collect(),
         network: owned("network"),
-        platform: required_architecture(name, service)?.or(running.map(String::as_str)).map(platform),
+        platform: required_architecture(name, service)?.or(running).map(platform),
         no_cache: build.flag("no_cache"),
         pull: build.flag("pull"),
         tags: [project.image(name)].into_iter().chain(list("tags")).collect(),
         ..Options::default()
     })
+}
+
+/// Returns the only architecture on which a workload runs, if there is one.
+pub(super) fn architecture(workload: &Object) -> Option<&str> {
+    workload.pod_spec().node_selector.as_ref()?.get(names::ARCHITECTURE).map(String::as_str)
 }
 
 pub(super) fn platform(architecture: &str) -> String {

@@ -81,6 +81,7 @@ impl Credentials {
         }
         for host in std::mem::take(&mut self.added).keys() {
             eprintln!("registry {host}: credentials stored in Secret {}", cluster.scope.record(NAME));
+            eprintln!("note: once they expire, a node that lacks a private image cannot start its service");
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::{prune, revision};
 use crate::commands::live;
 use crate::json::{items, text};
 use crate::names;
-use crate::object::{Kind, Object};
+use crate::object::{Kind, Object, pods};
 use crate::translate::Workload;
 
 /// The fields of a pod template that stand for a key of the Compose file.
@@ -145,7 +145,11 @@ async fn changed_settings(plan: &Plan, workload: &Workload, old: &Object) -> any
     let new = live::portable(&plan.cluster.dry_run(&object).await?)?;
     let paths = differences(live::portable(old)?.template_json(), new.template_json());
     let paths = paths.iter().filter(|path| !DERIVED.iter().any(|derived| is_below(path, derived)));
-    let keys: BTreeSet<String> = paths.map(|path| key(path)).collect();
+    let mut keys: BTreeSet<String> = paths.map(|path| key(path)).collect();
+    // The variables of an application all refer to a new Secret if one of them changes.
+    let secrets = plan.cluster.list(&[Kind::Secret]).await?;
+    let (before, after) = (pods::variables(old, &secrets), pods::variables(&workload.object, &plan.manifests.shared));
+    keys.retain(|key| key.strip_prefix("environment.").is_none_or(|name| before.get(name) != after.get(name)));
     Ok(if keys.is_empty() { "pull_policy".to_owned() } else { Vec::from_iter(keys).join(", ") })
 }
 

@@ -18,13 +18,13 @@ pub(super) mod pulled;
 pub(super) mod revision;
 pub(super) mod rollout;
 mod ship;
+pub(super) mod stored;
 
 use clap::Args;
 
-use super::{Invocation, Signals, live, logs, release, stop, wait_timeout};
+use super::{Invocation, Opened, Signals, live, logs, release, stop, wait_timeout};
 use crate::cluster::{Cluster, Watcher};
-use crate::names;
-use crate::object::{Kind, Object, text};
+use crate::object::{Kind, Object};
 use crate::translate::{Manifests, Workload};
 use plan::{Plan, Request};
 use rollout::Until;
@@ -64,15 +64,15 @@ pub(super) struct Arguments {
     services: Vec<String>,
 }
 
-fn parse_scale(text: &str) -> Result<(String, u64), &'static str> {
+pub(super) fn parse_scale(text: &str) -> Result<(String, u64), &'static str> {
     let parsed =
         text.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse::<u16>().ok()?.into())));
     parsed.ok_or("expected SERVICE=N")
 }
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let project = invocation.load(&arguments.services)?.prepare()?;
-    let (cluster, connection) = invocation.connect_to(&project.name).await?;
+    let Opened { project, cluster, connection, application } = invocation.open(&arguments.services, None).await?;
+    let project = project.prepare()?;
     let request = Request {
         services: &arguments.services,
         images: arguments.images,
@@ -83,6 +83,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         force_recreate: arguments.force_recreate,
         is_one_off: false,
         is_dry_run: arguments.dry_run,
+        application: application.as_ref(),
     };
     let mut plan = Box::pin(Plan::new(&project, cluster, &connection, &request)).await?;
     if arguments.dry_run {
@@ -98,7 +99,7 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let until = if arguments.wait { Until::Done } else { Until::Applied };
     let converge = async {
         plan.rollout().await?.run(until, wait_timeout(arguments.wait_timeout)).await?;
-        plan.finish(&connection).await?;
+        plan.finish(&connection, "compose up").await?;
         print_urls(cluster, manifests).await
     };
     if arguments.detach || arguments.wait {
@@ -108,20 +109,22 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     }
 }
 
-/// Prints the URL of each Ingress, with a hint if it has no certificate.
+/// Prints the URL of each route, with a hint if it has no certificate.
 async fn print_urls(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
-    for ingress in manifests.objects().filter(|object| object.kind() == Kind::Ingress) {
-        let (host, secret) = (ingress.ingress_rules().next().map_or("", |rule| text(&rule.host)), ingress.tls_secret());
-        eprintln!("{}: {}://{host}", ingress.label(names::SERVICE), if secret.is_some() { "https" } else { "http" });
-        if let Some(secret) = secret
-            && cluster.get(Kind::Secret, secret).await?.is_none()
-        {
-            eprintln!(
-                "hint: it has no certificate yet; `corten deploy` waits for one, and \
-                 `kubectl describe ingress {} -n {}` shows the progress",
-                ingress.name(),
-                cluster.namespace
-            );
+    for workload in &manifests.workloads {
+        for route in manifests.routes.iter().filter(|route| route.service == workload.name) {
+            eprintln!("{}: {}", workload.id, route.address.url());
+            let has_host = |ingress: &&Object| ingress.tls_secret(&route.address.host).is_some();
+            if let Some((secret, ingress)) = route.secret.as_ref().zip(workload.network.iter().find(has_host))
+                && cluster.get(Kind::Secret, secret).await?.is_none()
+            {
+                eprintln!(
+                    "hint: it has no certificate yet; `corten deploy` waits for one, and \
+                     `kubectl describe ingress {} -n {}` shows the progress",
+                    ingress.name(),
+                    cluster.namespace
+                );
+            }
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use corten_api::node_network::internal_ip;
 use corten_api::well_known::HOSTNAME_LABEL;
+use futures::future::LocalBoxFuture;
 use kube::api::ListParams;
 
 use super::credentials::Credentials;
@@ -14,9 +15,11 @@ use super::revision::{self, Restarts};
 use super::rollout::Rollout;
 use super::{binds, docker_volumes, preflight, probe, prune, ship};
 use crate::cluster::{Cluster, Watcher, concurrently};
+use crate::commands::application::{Application, Definition};
+use crate::commands::deploy::review;
 use crate::commands::{Connection, bind_record, live, release, warn};
 use crate::json::contains;
-use crate::load::{Project, is_enabled};
+use crate::load::{Project, is_enabled, release_command};
 use crate::object::{Kind, Object, pods};
 use crate::translate::files::Content;
 use crate::translate::{DockerSocket, Manifests, Target, Workload, translate};
@@ -35,7 +38,12 @@ pub(in crate::commands) struct Request<'a> {
     /// The named service is for a one-off container, and its workload is left alone.
     pub(in crate::commands) is_one_off: bool,
     pub(in crate::commands) is_dry_run: bool,
+    /// The application whose settings the project has.
+    pub(in crate::commands) application: Option<&'a Application>,
 }
+
+/// A check of a draft, which may ask the user.
+pub(in crate::commands) type Reviewer<'a> = dyn Fn(Project, Manifests) -> LocalBoxFuture<'a, anyhow::Result<()>> + 'a;
 
 pub(in crate::commands) struct Plan {
     pub(in crate::commands) cluster: Cluster,
@@ -43,7 +51,11 @@ pub(in crate::commands) struct Plan {
     pub(in crate::commands) manifests: Manifests,
     /// The service of a one-off container, which is not in the manifests.
     pub(in crate::commands) one_off: Option<Workload>,
-    /// The Deployments and Jobs, and their pods and ReplicaSets.
+    /// The application's record for after the rollout.
+    pub(in crate::commands) application: Option<Application>,
+    /// It is made from that record, and not from files on this machine.
+    pub(in crate::commands) is_stored: bool,
+    /// The workloads, and their pods and ReplicaSets.
     pub(super) live: Vec<Object>,
     pub(super) parts: Vec<Object>,
     /// The orphans to remove.
@@ -56,6 +68,32 @@ pub(in crate::commands) struct Plan {
 }
 
 impl Plan {
+    /// Returns a plan for a project of which nothing exists yet.
+    pub(super) fn with(
+        cluster: Cluster,
+        target: Target,
+        manifests: Manifests,
+        credentials: Credentials,
+        images: BTreeMap<String, Image>,
+    ) -> Self {
+        Self {
+            cluster,
+            target,
+            manifests,
+            one_off: None,
+            application: None,
+            is_stored: false,
+            live: Vec::new(),
+            parts: Vec::new(),
+            removed: Vec::new(),
+            restarts: Restarts::new(),
+            images,
+            credentials,
+            copies: Vec::new(),
+            pulled: None,
+        }
+    }
+
     /// Checks the project against the cluster, and builds and pulls its images.
     pub(in crate::commands) async fn new(
         project: &Project,
@@ -63,22 +101,44 @@ impl Plan {
         connection: &Connection,
         request: &Request<'_>,
     ) -> anyhow::Result<Self> {
+        Self::reviewed(project, cluster, connection, request, &|_, _| Box::pin(async { Ok(()) })).await
+    }
+
+    /// Like [`Self::new`]. Before any build, `review` gets the project and its manifests without the images' settings.
+    pub(in crate::commands) async fn reviewed(
+        project: &Project,
+        cluster: Cluster,
+        connection: &Connection,
+        request: &Request<'_>,
+        review: &Reviewer<'_>,
+    ) -> anyhow::Result<Self> {
+        let project = &project.with_release_commands(!request.is_one_off)?;
         for (service, _) in request.scale {
             ensure!(project.order.contains(service), "--scale: no such service: {service}");
         }
-        let (live, nodes, mut resolver) = tokio::try_join!(
-            cluster.list(&[Kind::Deployment, Kind::Job]),
+        let (live, ingresses, nodes, mut resolver) = tokio::try_join!(
+            cluster.list(&Kind::WORKLOADS),
+            cluster.list(&[Kind::Ingress]),
             nodes(&cluster, connection),
             Resolver::new(project, &cluster, connection, request.is_dry_run),
         )?;
-        let mut target = target(&cluster, connection, request, &nodes, &live);
+        let definition = request.application.and_then(|application| application.definition.as_ref());
+        (resolver.released, resolver.is_one_off) = (definition.map(|it| &it.images), request.is_one_off);
+        let mut target = target(&cluster, connection, request, &nodes);
+        target.observe(&nodes, &live, &ingresses);
         let shipment = Box::pin(ship::plan(project, &cluster, target.node.is_some(), &live)).await?;
         let project = &shipment.project;
         target.files = shipment.files;
         target.docker_socket = docker_socket(project, connection);
-        let is_named = |service: &String| request.services.is_empty() || request.services.contains(service);
+        let is_named = |service: &String| {
+            let owner = project.defined[service].text(release_command::OWNER).unwrap_or(service);
+            request.services.is_empty() || request.services.iter().any(|named| named == owner)
+        };
+        // A one-off container changes nothing that an application runs, and repeats none of its migrations.
+        let keeps_release = request.is_one_off && request.application.is_some() && !request.images.renews();
+        let is_kept = |service: &str| request.no_deps || (keeps_release && is_present(service, &live));
         let mut selected = project.order.clone();
-        selected.retain(|service| !request.no_deps || is_named(service));
+        selected.retain(|service| is_named(service) || !is_kept(service));
         let translate_selected = |target: &Target| {
             let mut manifests = translate(project, target)?;
             manifests.workloads.retain(|workload| selected.contains(&workload.name));
@@ -90,6 +150,7 @@ impl Plan {
         let (removed, kept) = orphans(project, &cluster, &live, request.remove_orphans);
         preflight::check_mounts(project, &draft, &kept)?;
         warn(&binds::check(&draft, &live, &removed)?);
+        review(project.clone(), draft.clone()).await?;
         let checks = Box::pin(async {
             if target.has_other_nodes {
                 let record = cluster.scope.record(bind_record::NAME);
@@ -110,6 +171,10 @@ impl Plan {
         };
         if !request.is_dry_run {
             Box::pin(ship::upload(&cluster, connection, &shipment.uploads, &mut target.files)).await?;
+        }
+        if request.application.is_some() && connection.images.is_none() {
+            let copied = if request.is_one_off { &[] } else { &selected[..] };
+            Box::pin(resolver.copy(&mut images, copied, &live)).await?;
         }
         images.iter().for_each(|(service, image)| image.add_to(service, &mut target));
         target.images_pending = false;
@@ -147,22 +212,33 @@ impl Plan {
         let forced = manifests.workloads.iter().filter(|workload| request.force_recreate && is_named(&workload.name));
         let restarts = forced.map(|workload| (workload.id.clone(), "of --force-recreate")).collect();
         let removed = removed.into_iter().cloned().collect();
-        let mut plan = Self {
-            cluster,
-            target,
-            manifests,
-            one_off,
-            live,
-            parts,
-            removed,
-            restarts,
-            images,
-            credentials,
-            copies,
-            pulled,
-        };
+        let mut plan = Self::with(cluster, target, manifests, credentials, images);
+        plan = Self { one_off, live, parts, removed, restarts, copies, pulled, ..plan };
+        // A definition has all services, so an update of some keeps the earlier one.
+        if let Some(application) = request.application.filter(|_| request.services.is_empty()) {
+            plan.application = Some(plan.define(application, project, request).await);
+        }
         Box::pin(plan.find_restarts(request.is_dry_run)).await?;
         Ok(plan)
+    }
+
+    /// Returns an application with this plan as its release.
+    async fn define(&self, application: &Application, project: &Project, request: &Request<'_>) -> Application {
+        let mut application = application.clone();
+        application.settings.memory = project.memory.clone();
+        application.definition = Some(Definition {
+            model: project.model(),
+            files: self.target.files.clone().into_iter().collect(),
+            images: Definition::storable(project, &self.images),
+            node: self.target.node.clone(),
+            address: self.target.address.clone(),
+            docker_sockets: self.target.docker_socket.sources.clone(),
+            scale: request.scale.iter().cloned().collect(),
+            revisions: BTreeMap::new(),
+            repository: review::repository(&project.directory),
+            author: self.cluster.user().await.to_owned(),
+        });
+        application
     }
 
     /// Finds the services that need new pods for another reason than their settings, and sets all revisions.
@@ -258,10 +334,16 @@ impl Plan {
         concurrently(changed.into_iter().map(validate)).await.map(drop)
     }
 
-    /// Deletes what the project no longer needs, and completes the release.
-    pub(in crate::commands) async fn finish(&self, connection: &Connection) -> anyhow::Result<()> {
-        prune::prune(&self.cluster, &*connection.registries, &self.manifests).await?;
-        if release::commit(&self.cluster).await? {
+    /// Deletes what the project no longer needs, and completes the release, which the history calls `change`.
+    pub(in crate::commands) async fn finish(&self, connection: &Connection, change: &str) -> anyhow::Result<()> {
+        let mut application = self.application.clone();
+        if let Some(definition) = application.as_mut().and_then(|application| application.definition.as_mut()) {
+            let workloads = self.manifests.workloads.iter();
+            definition.revisions.extend(workloads.map(|it| (it.id.clone(), revision::hash(&it.revision).to_owned())));
+        }
+        // The release is recorded even if this fails.
+        let pruned = prune::prune(&self.cluster, &*connection.registries, &self.manifests).await;
+        if release::commit(&self.cluster, application, change).await.and_then(|it| pruned.map(|()| it))? {
             // The oldest release may have been the last to use a secret or config.
             prune::prune(&self.cluster, &*connection.registries, &self.manifests).await?;
         }
@@ -274,7 +356,7 @@ impl Plan {
 
     pub(in crate::commands) fn rollout_with(&self, watcher: Watcher) -> Rollout<'_> {
         let mut rollout = Rollout::new(&self.cluster, &self.manifests, watcher);
-        rollout.target = Some(&self.target);
+        (rollout.target, rollout.prepares_binds) = (Some(&self.target), !self.is_stored);
         let unchecked = self.manifests.workloads.iter().filter(|workload| self.is_unchecked(workload));
         rollout.unchecked = unchecked.map(|workload| workload.name.clone()).collect();
         rollout
@@ -292,11 +374,16 @@ impl Plan {
 
     /// Returns whether a service names its image by a tag, of which the command knows nothing.
     pub(super) fn is_unchecked(&self, workload: &Workload) -> bool {
-        self.images[&workload.name].is_unchecked() && !pods::image(&workload.object).contains('@')
+        !self.is_stored && self.images[&workload.name].is_unchecked() && !pods::image(&workload.object).contains('@')
     }
 }
 
-async fn nodes(cluster: &Cluster, connection: &Connection) -> anyhow::Result<Vec<Object>> {
+/// Returns whether a service exists and has not been stopped.
+pub(super) fn is_present(service: &str, live: &[Object]) -> bool {
+    live::workload_of(live, service).is_some_and(|workload| !workload.is_stopped())
+}
+
+pub(super) async fn nodes(cluster: &Cluster, connection: &Connection) -> anyhow::Result<Vec<Object>> {
     match cluster.search(Kind::Node, None, &ListParams::default()).await {
         // A user who is confined to a namespace may not list nodes.
         Err(_) if connection.node.is_none() => Ok(Vec::new()),
@@ -304,26 +391,20 @@ async fn nodes(cluster: &Cluster, connection: &Connection) -> anyhow::Result<Vec
     }
 }
 
-fn target(
-    cluster: &Cluster,
-    connection: &Connection,
-    request: &Request<'_>,
-    nodes: &[Object],
-    live: &[Object],
-) -> Target {
+fn target(cluster: &Cluster, connection: &Connection, request: &Request<'_>, nodes: &[Object]) -> Target {
+    let stored_scale = request.application.into_iter().flat_map(|application| application.settings.scale.clone());
     let node = nodes.iter().find(|node| Some(node.name()) == connection.node.as_deref());
-    let mut target = Target {
+    Target {
         namespace: Some(cluster.namespace.clone()),
         node: node.map(|node| node.label(HOSTNAME_LABEL).to_owned()),
         address: node.and_then(|node| internal_ip(node.typed()?)).map(|address| address.to_string()),
-        scale: request.scale.iter().cloned().collect(),
+        scale: stored_scale.chain(request.scale.iter().cloned()).collect(),
+        salt: request.application.map(|application| application.salt.clone()),
         has_other_nodes: nodes.len() > 1,
         has_extensions: true,
         images_pending: true,
         ..Target::default()
-    };
-    target.observe(nodes, live);
-    target
+    }
 }
 
 fn docker_socket(project: &Project, connection: &Connection) -> DockerSocket {

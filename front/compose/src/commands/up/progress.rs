@@ -101,6 +101,10 @@ pub(super) fn progress(workload: &Workload, view: &View<'_>) -> Progress {
     if may_be_silent && present.len() as u64 == workload.replicas && present.iter().all(is_silent) {
         return Progress::Done;
     }
+    let has_exited = |(pod, _): &(&Object, Duration)| pods::termination(pod).is_some_and(|state| state.exit_code == 0);
+    if workload.may_exit && !current.is_empty() && current.iter().all(has_exited) {
+        return Progress::Done;
+    }
     if is_done || (workload.replicas == 0 && present.is_empty()) {
         return Progress::Done;
     }

@@ -36,7 +36,7 @@ pub(in crate::commands) async fn prune(
     registries: &dyn Registries,
     manifests: &Manifests,
 ) -> anyhow::Result<()> {
-    let owners = cluster.list(&[Kind::Deployment, Kind::ReplicaSet, Kind::Job]).await?;
+    let owners = cluster.list(&[&Kind::WORKLOADS[..], &[Kind::ReplicaSet]].concat()).await?;
     let pods = cluster.list(&[Kind::Pod]).await?;
     let workloads = owners.iter().filter(|owner| owner.is_workload());
     let current: Vec<&Object> = workloads.chain(&pods).collect();
@@ -45,6 +45,7 @@ pub(in crate::commands) async fn prune(
 
     for object in cluster.list(&[Kind::Ingress, Kind::Service, Kind::Policy, Kind::Secret, Kind::ConfigMap]).await? {
         let is_used = match (object.label(names::SERVICE), object.kind()) {
+            _ if is_superseded(manifests, &object) => false,
             ("", Kind::Policy) => {
                 let selector =
                     object.policy_spec().pod_selector.as_ref().and_then(|selector| selector.match_labels.as_ref());
@@ -71,6 +72,20 @@ pub(in crate::commands) async fn prune(
         }
     }
     Ok(())
+}
+
+/// Deletes the Ingresses that hold a route of another service, as after a rename. The proxy prefers the older one.
+pub(in crate::commands) async fn release_routes(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
+    for ingress in cluster.list(&[Kind::Ingress]).await?.iter().filter(|it| is_superseded(manifests, it)) {
+        cluster.delete(ingress).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether an object is an Ingress that is not wanted, and has a route of one that is.
+pub(in crate::commands) fn is_superseded(manifests: &Manifests, object: &Object) -> bool {
+    let is_taken = |route| manifests.objects().flat_map(Object::ingress_paths).any(|wanted| wanted == route);
+    object.ingress_paths().any(is_taken) && !is_wanted(manifests, object)
 }
 
 pub(super) fn is_wanted(manifests: &Manifests, object: &Object) -> bool {

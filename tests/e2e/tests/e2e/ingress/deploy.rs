@@ -1,4 +1,4 @@
-//! `corten deploy` and `corten compose` from a machine that is not a node. The steps are in scripts/deploy.
+//! `corten deploy`, `app` and `compose` from a machine that is not a node. The steps are in scripts/deploy.
 
 use std::time::Duration;
 use std::{fs, thread};
@@ -9,11 +9,31 @@ use corten_testkit::{Lan, Sandbox};
 use super::acme::start_pebble;
 use super::check;
 
-const TIMEOUT: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(20);
 
 #[test]
 fn two_dockerfiles_get_https_in_one_namespace() {
     run_script("dockerfile", true);
+}
+
+#[test]
+fn the_cluster_remembers_an_application() {
+    run_script("app", true);
+}
+
+#[test]
+fn long_mistakes_of_two_users_are_named_or_harmless() {
+    run_script("mistakes", false);
+}
+
+#[test]
+fn long_a_month_of_a_django_project_on_three_servers() {
+    let Some((pebble, _)) = Sandbox::tool("CORTEN_PEBBLE").zip(Sandbox::tool("CORTEN_DJANGO_IMAGES")) else { return };
+    check(3, |lan| {
+        let (_pebble, [directory, ca]) = start_pebble(lan, &pebble, 3600)?;
+        lan.start_servers(3, &["--acme-email=admin@example.com", &directory, &ca])?;
+        run_on(lan, "django")
+    });
 }
 
 #[test]

@@ -4,22 +4,23 @@ use std::collections::BTreeMap;
 
 use corten_cli::build::remote;
 
-use super::{Image, Options, Policy, Resolver, deployed_reference, policy};
+use super::{Image, Options, Policy, Resolver, built, deployed_reference, policy};
+use crate::commands::live::is_rolled_back;
 use crate::commands::up::build;
 use crate::images::LocalImage;
-use crate::names::repository;
+use crate::names::{self, repository};
 use crate::object::{Object, pods};
 
 /// The origin of the image of a service with a `build` section.
 enum Source {
     NewBuild,
-    EarlierRemoteBuild(LocalImage),
+    EarlierBuild(Box<LocalImage>),
     /// Its pull policy decides.
     Name,
 }
 
 impl Resolver<'_> {
-    /// Returns the images that it has built, and those of earlier remote builds, by name.
+    /// Returns the images that it has built, and those of earlier builds, by name.
     pub(super) async fn build(
         &mut self,
         selected: &[String],
@@ -34,7 +35,7 @@ impl Resolver<'_> {
             let image = project.image(name);
             let (local, is_unbuilt) = match self.source(name, options, live).await? {
                 Source::Name => continue,
-                Source::EarlierRemoteBuild(found) => (Some(found), false),
+                Source::EarlierBuild(found) => (Some(*found), false),
                 Source::NewBuild if self.is_dry_run => (self.find(&image).await?, true),
                 Source::NewBuild => {
                     let remote =
@@ -58,6 +59,11 @@ impl Resolver<'_> {
         let image = self.project.image(name);
         let is_named = service.get("image").is_some();
         let policy = policy(service, options.pull)?;
+        if policy != Policy::Always
+            && let Some(found) = Box::pin(self.released_build(name, live)).await?
+        {
+            return Ok(Source::EarlierBuild(Box::new(found)));
+        }
         let is_present = if let Some(images) = &self.connection.images {
             images.find(&image).await.map_err(|error| service.error(format!("{error:#}")))?.is_some()
         } else if let Some(found) = remote::find(&self.connection.builder, &self.cluster.namespace, &image).await? {
@@ -72,12 +78,53 @@ impl Resolver<'_> {
         Ok(if needs_no_build { Source::Name } else { Source::NewBuild })
     }
 
+    /// Returns the build that the project's release runs, or the one that `build` has made for it since. That applies to
+    /// an application, and to one-off containers where the tag is shared with other users.
+    async fn released_build(&mut self, service: &str, live: &[Object]) -> anyhow::Result<Option<LocalImage>> {
+        let name = self.project.image(service);
+        let applies = self.released.is_some() || (self.is_one_off && self.connection.images.is_none());
+        // A name in the cluster's registry is there to be pushed to.
+        let is_pushed = applies && !self.is_one_off && self.find_pushed(&name).await?.is_some();
+        if !applies || is_pushed || self.pulled.contains_key(&name) {
+            return Ok(None);
+        }
+        let mut pending = built::read(self.cluster).await?.remove(&name);
+        if self.is_one_off && pending.is_some() {
+            let builder = built::builder(self.cluster, self.project).await;
+            pending.take_if(|build| build.builder != builder);
+        }
+        let stored = self.released.iter().flat_map(|all| all.values()).find(|image| image.name == name);
+        let running = live.iter().find(|it| it.pod_annotation(names::IMAGE) == name && !is_rolled_back(it));
+        let current = running.map(|workload| pods::image(workload).to_owned()).or_else(|| stored?.pinned());
+        let Some(reference) = pending.map(|build| build.reference).or(current) else { return Ok(None) };
+        let stored = stored.filter(|image| image.pinned().as_ref() == Some(&reference));
+        let found = match stored.and_then(|image| image.local.clone()) {
+            Some(stored) => Some(stored),
+            None => self.find_build(&reference).await?,
+        };
+        let latest = self.find_build(&name).await?;
+        if found.as_ref().zip(latest).is_some_and(|(found, latest)| found.id != latest.id) {
+            eprintln!(
+                "note: {service} uses the image of its release, not the last build of {name}; --build makes a new one"
+            );
+        }
+        Ok(found)
+    }
+
+    /// Looks for a build on this node, or else in the namespace's repositories.
+    async fn find_build(&self, name: &str) -> anyhow::Result<Option<LocalImage>> {
+        if let Some(local) = self.find(name).await?.filter(|local| local.pinned.is_some()) {
+            return Ok(Some(local));
+        }
+        Ok(remote::find(&self.connection.builder, &self.cluster.namespace, name).await?.map(Into::into))
+    }
+
     fn unless_superseded(&self, name: &str, found: LocalImage, live: &[Object]) -> Source {
         let image = self.project.image(name);
         let pulled = self.pulled.get(&image).map(|pull| pull.reference.as_str());
         let current = pulled.or(deployed_reference(live, name, &image));
         if current.is_none_or(|current| Some(repository(current)) == found.pinned.as_deref().map(repository)) {
-            return Source::EarlierRemoteBuild(found);
+            return Source::EarlierBuild(Box::new(found));
         }
         eprintln!("warning: {name} keeps the image that was pulled or built on a node; --build replaces it");
         Source::Name

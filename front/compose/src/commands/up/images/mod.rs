@@ -1,6 +1,8 @@
 //! Builds, pulls or resolves the image of each service, so that a failure changes nothing and a moved tag is noticed.
 
 mod builds;
+pub(in crate::commands) mod built;
+mod copies;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -9,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::ValueEnum;
 use corten_base::{Clock, duration};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::pulled::{self, Pull, Pulled};
@@ -44,6 +47,11 @@ impl Options {
     pub(in crate::commands) fn always_build() -> Self {
         Self { build: true, ..Self::default() }
     }
+
+    /// Returns whether they ask for newer images than the present ones.
+    pub(in crate::commands) fn renews(self) -> bool {
+        self.build || self.pull == Some(When::Always)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -62,10 +70,13 @@ enum Policy {
     After(Duration),
 }
 
-/// The resolved image of a service.
-#[derive(Clone, Default)]
+/// The resolved image of a service. An application's record has those of its release.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub(in crate::commands) struct Image {
-    pub(super) local: Option<LocalImage>,
+    /// Its name in the Compose file.
+    pub(in crate::commands) name: String,
+    pub(in crate::commands) local: Option<LocalImage>,
     /// Those of an image that is not local.
     settings: Option<settings::Settings>,
     /// Its name by digest in its registry.
@@ -76,11 +87,21 @@ pub(in crate::commands) struct Image {
     pub(super) is_internal: bool,
     /// `--pull never` applies, and the command cannot look for the image.
     must_be_present: bool,
+    /// It is a copy, in the cluster's registry, of the image in another.
+    pub(in crate::commands) is_copy: bool,
+    /// The name by digest of that original, if it is known.
+    source: Option<String>,
     /// A dry run has skipped its build.
+    #[serde(skip)]
     pub(super) is_unbuilt: bool,
 }
 
 impl Image {
+    /// Returns its name by digest, if it was built, copied or imported.
+    pub(in crate::commands) fn pinned(&self) -> Option<String> {
+        self.local.as_ref()?.pinned.clone()
+    }
+
     /// Tells a translation about the image.
     pub(super) fn add_to(&self, service: &str, target: &mut Target) {
         target.images.extend(self.local.clone().map(|local| (service.to_owned(), local)));
@@ -134,6 +155,10 @@ pub(in crate::commands) struct Resolver<'a> {
     /// Nothing is built or pulled; registries are only asked for digests.
     is_dry_run: bool,
     pub(in crate::commands) is_quiet: bool,
+    /// The images of an application's current release, by service.
+    pub(super) released: Option<&'a BTreeMap<String, Image>>,
+    /// The images are for a one-off container and its dependencies.
+    pub(super) is_one_off: bool,
     recorded: Pulled,
     pulled: Pulled,
     /// The images that this command has pulled, by name.
@@ -158,6 +183,8 @@ impl<'a> Resolver<'a> {
             connection,
             is_dry_run,
             is_quiet: false,
+            released: None,
+            is_one_off: false,
             recorded,
             pulled,
             fresh: BTreeMap::new(),
@@ -190,6 +217,11 @@ impl<'a> Resolver<'a> {
                 image.clone().keeping(deployed.filter(|_| self.connection.images.is_none()))
             } else if selected.iter().any(|other| other == service) {
                 let policy = policy(node, options.pull)?;
+                // The tag may have moved since the release.
+                if self.is_one_off && !options.renews() && deployed.is_some() && self.connection.images.is_none() {
+                    let image = Image { reference: deployed.map(str::to_owned), ..Image::default() };
+                    self.fresh.insert(name.clone(), image);
+                }
                 let image = Box::pin(self.choose(service, policy, deployed, has_other_nodes)).await;
                 image.map_err(|error| location.error(format!("{error:#}")))?
             } else {
@@ -206,7 +238,7 @@ impl<'a> Resolver<'a> {
             if image.local.is_none() {
                 image.settings = workload_of(live, service).and_then(|it| settings::Settings::recorded(it, &name));
             }
-            found.insert(service.to_owned(), image);
+            found.insert(service.to_owned(), Image { name, ..image });
         }
         Ok(found)
     }

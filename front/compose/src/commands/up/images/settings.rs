@@ -90,17 +90,23 @@ impl Resolver<'_> {
         ensure!(self.connection.images.is_none(), "it is not on this node");
         eprintln!("{service}: reading {name}");
         self.cluster.ensure_namespace().await?;
+        let (options, _context) = self.request_for(service, image)?;
+        Settings::new(name, remote::inspect(&self.connection.builder, &self.cluster.namespace, &options).await?.config)
+    }
+
+    /// Returns a build that has an image as its base and no steps, and its empty context.
+    pub(super) fn request_for(&self, service: &str, image: &Image) -> anyhow::Result<(Options, tempfile::TempDir)> {
         let context = tempfile::tempdir()?;
         let options = Options {
             context: context.path().to_owned(),
             dockerfile: Dockerfile::Inline(b"ARG IMAGE=scratch\nFROM $IMAGE\n".into()),
-            build_args: [("IMAGE".to_owned(), image.reference.as_deref().unwrap_or(name).to_owned())].into(),
+            build_args: [("IMAGE".to_owned(), image.reference.as_deref().unwrap_or(&image.name).to_owned())].into(),
             platform: required_architecture(service, &self.project.defined[service])?.map(platform),
             pull: image.is_unresolved,
             progress: Progress::Quiet,
             ..Options::default()
         };
-        Settings::new(name, remote::inspect(&self.connection.builder, &self.cluster.namespace, &options).await?.config)
+        Ok((options, context))
     }
 }
 

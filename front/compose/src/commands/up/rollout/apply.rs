@@ -26,13 +26,19 @@ impl<'a> Rollout<'a> {
         let cluster = self.cluster;
         let mut live =
             [Kind::Deployment, Kind::Job].iter().find_map(|kind| self.watcher.get(*kind, &workload.id)).cloned();
+        if live.is_none() {
+            live = cluster.list(&[Kind::CronJob]).await?.into_iter().find(|old| old.name() == workload.id);
+        }
         if let Some(target) = self.target {
             fill::fill(cluster, self.manifests, target, workload, live.as_ref()).await?;
         }
         if let Some(old) = live.take_if(|live| must_replace(workload, live)) {
             cluster.delete(&old).await?;
         }
-        if !workload.is_stateless && live.as_ref().is_none_or(|live| live.replicas() == Some(0)) {
+        if !workload.is_stateless
+            && !workload.is_scheduled()
+            && live.as_ref().is_none_or(|live| live.replicas() == Some(0))
+        {
             // The pods of a deleted or stopped workload may still use the volumes.
             let stuck = cluster.wait_until_stopped(|pod| pods::belongs_to(pod, &workload.id), STOP_TIMEOUT).await?;
             if let Some(pod) = stuck.first() {
@@ -52,7 +58,7 @@ impl<'a> Rollout<'a> {
             previous.extend(live.iter().cloned().chain(network));
         }
         let mut object = updated_object(workload, live.as_ref(), is_serving)?;
-        if self.target.is_some() {
+        if self.prepares_binds {
             crate::commands::warn(&binds::prepare(&mut object, live.as_ref())?);
         }
         let hold = workload.stops_first.is_some() && !previous.is_empty();
@@ -77,6 +83,9 @@ impl<'a> Rollout<'a> {
             (Some(live), _) if binds::types(live).ne(binds::types(&object)) => "updating its bind mounts".to_owned(),
             (Some(live), _) if live.replicas() != object.replicas() => {
                 format!("scaling to {}", workload.replicas)
+            }
+            (Some(live), _) if live.schedule().map(|it| &it.schedule) != object.schedule().map(|it| &it.schedule) => {
+                "changing its schedule".to_owned()
             }
             _ if self.unchecked.contains(&workload.name) => {
                 "same settings; `--pull always` looks for a newer image".to_owned()

@@ -42,6 +42,10 @@ pub(in crate::commands) struct Rollout<'a> {
     manifests: &'a Manifests,
     /// `None` if the manifests come from the cluster, so that their volumes and directories exist.
     pub(super) target: Option<&'a Target>,
+    /// The sources of the bind mounts are on this machine, and are created if they are missing.
+    pub(super) prepares_binds: bool,
+    /// A Job that fails does not stop the services that wait for it.
+    pub(in crate::commands) ignores_failed_jobs: bool,
     /// The services whose tag may stand for another image than the one that they run.
     pub(super) unchecked: BTreeSet<String>,
     /// The project's objects, if the workloads are known to need no change of the others.
@@ -81,6 +85,8 @@ impl<'a> Rollout<'a> {
             cluster,
             manifests,
             target: None,
+            prepares_binds: false,
+            ignores_failed_jobs: false,
             unchecked: BTreeSet::new(),
             existing: None,
             watcher,
@@ -128,7 +134,7 @@ impl<'a> Rollout<'a> {
                 }
                 self.apply_deferred(workload).await?;
                 let is_fatal = |failure: &Failure| match until {
-                    Until::Done => !self.is_optional(workload),
+                    Until::Done => !self.is_optional(workload) && !self.may_fail(workload),
                     Until::Started => failure.pod.is_none() || self.is_update(workload),
                     Until::Applied | Until::Unblocked(_) => false,
                 };
@@ -167,6 +173,10 @@ impl<'a> Rollout<'a> {
         uses.map(|dependency| !dependency.required).reduce(|all, optional| all && optional).unwrap_or(false)
     }
 
+    fn may_fail(&self, workload: &Workload) -> bool {
+        self.ignores_failed_jobs && workload.is_job()
+    }
+
     /// Returns whether the conditions of `depends_on` are met.
     async fn is_unblocked(&self, workload: &Workload) -> anyhow::Result<bool> {
         let mut warnings = Vec::new();
@@ -177,10 +187,11 @@ impl<'a> Rollout<'a> {
             match (self.progress(other), dependency.condition) {
                 (Progress::Done, _)
                 | (Progress::Started(_) | Progress::Failed(Failure { pod: Some(_), .. }), Condition::Started) => {}
-                (Progress::Failed(failure), _) if dependency.required => {
+                (Progress::Failed(failure), _) if dependency.required && !self.may_fail(other) => {
                     let error = self.explain(other, failure).await;
                     return Err(error.context(format!("a dependency of {} failed", workload.name)));
                 }
+                (Progress::Failed(_), _) if self.may_fail(other) => {}
                 (Progress::Failed(failure), _) => {
                     warnings.push(format!("optional dependency {} {}", other.name, failure.reason));
                 }
@@ -214,6 +225,9 @@ impl<'a> Rollout<'a> {
         let Some(applied) = self.applied.get(workload.name.as_str()) else {
             return Progress::Starting("it waits for its dependencies or volumes".to_owned());
         };
+        if workload.is_scheduled() {
+            return Progress::Done;
+        }
         let is_observed = |live: &&Object| {
             live.uid() == applied.object.uid()
                 && (workload.is_job()
@@ -259,8 +273,13 @@ impl<'a> Rollout<'a> {
         if let Some(applied) = self.applied.get_mut(workload.name.as_str()).filter(|applied| !applied.is_done) {
             applied.is_done = true;
             let job = self.watcher.get(Kind::Job, &workload.id).filter(|_| workload.is_job());
+            let mut own = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id));
             let state = if job.is_some_and(|job| job.condition("Complete").is_some()) {
                 "completed"
+            } else if workload.is_scheduled() {
+                "scheduled"
+            } else if workload.may_exit && !own.any(pods::is_running) {
+                "exited with code 0"
             } else {
                 workload.health_timeout.map_or("running", |_| "healthy")
             };

@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use crate::commands::live::{self, Settings, revision};
-use crate::json::{clean, container_mut};
+use crate::json::{clean, container_mut, template_mut};
 use crate::names;
-use crate::object::Object;
+use crate::object::{Kind, Object};
 use crate::translate::{Workload, availability};
 
 /// How long a new pod must be ready before an old one stops, so that one that crashes at once replaces nothing.
@@ -18,6 +18,7 @@ pub(in crate::commands) fn must_replace(workload: &Workload, live: &Object) -> b
     let has_ended = live::has_finished(live, []);
     let is_resized = live.scale() != workload.replicas;
     live.kind() != workload.object.kind()
+        || live::is_rolled_back(live)
         || (workload.is_job() && (has_ended || is_resized || revision(live) != workload.revision))
 }
 
@@ -29,9 +30,9 @@ pub(in crate::commands) fn updated_object(
 ) -> anyhow::Result<Object> {
     let mut object = workload.object.json().clone();
     Settings::of(workload).write(&mut object);
+    template_mut(&mut object)["metadata"]["annotations"][names::REVISION] = json!(workload.revision);
+    let Some(live) = live.filter(|_| workload.object.kind() == Kind::Deployment) else { return Object::new(object) };
     let spec = &mut object["spec"];
-    spec["template"]["metadata"]["annotations"][names::REVISION] = json!(workload.revision);
-    let Some(live) = live.filter(|_| !workload.is_job()) else { return Object::new(object) };
     let is_changed = revision(live) != workload.revision;
     if !is_changed {
         availability::keep(live.template_json(), &mut spec["template"]);
