@@ -84,7 +84,12 @@ impl Settings {
     }
 }
 
-/// Returns whether a Job is left from a release that was rolled back, and so must not run again.
+/// Marks a Job as not part of the current release, whose code or variables it lacks, so that it does not run again.
+pub(super) async fn exclude(cluster: &Cluster, job: &Object) -> anyhow::Result<()> {
+    cluster.merge(job, &json!({"metadata": {"annotations": {names::ROLLED_BACK: "true"}}})).await
+}
+
+/// Returns whether a Job has been [excluded](exclude).
 pub(super) fn is_rolled_back(object: &Object) -> bool {
     !object.annotation(names::ROLLED_BACK).is_empty()
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use serde_json::json;
 
 use super::application::Application;
 use super::up::credentials::Credentials;
@@ -13,7 +12,6 @@ use super::up::rollout::{Rollout, Until};
 use super::up::{preflight, probe, prune};
 use super::{Connection, bind_record, live, release, wait_timeout};
 use crate::cluster::{Cluster, refusals};
-use crate::names;
 use crate::object::{Kind, Object, pods};
 use crate::translate::{Manifests, Workload};
 
@@ -110,7 +108,12 @@ pub(super) async fn restore(
     });
     let is_awaited = |workload: &Workload| workload.is_job() && workload.must_complete;
     let awaited = Vec::from_iter(manifests.workloads.iter().filter(|workload| is_awaited(workload)).cloned());
-    manifests.workloads.retain(|workload| !(jobs == Jobs::Skip && is_awaited(workload)));
+    let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
+    let is_done = |workload: &Workload| {
+        (workload.is_job() || workload.may_exit)
+            && live.iter().any(|it| is_same(workload, it) && live::has_finished(it, &parts))
+    };
+    manifests.workloads.retain(|workload| jobs == Jobs::Run || !(is_awaited(workload) || is_done(workload)));
     check_mounts(cluster, &manifests).await?;
     // Volumes keep their class and size.
     super::up::claims::align(cluster, &mut manifests).await?;
@@ -122,7 +125,6 @@ pub(super) async fn restore(
     for workload in manifests.workloads.iter().filter(|workload| !live.iter().any(|old| is_same(workload, old))) {
         Box::pin(check_image(cluster, workload)).await?;
     }
-    let parts = cluster.list(&[Kind::Pod, Kind::ReplicaSet]).await?;
     revision::align(&mut manifests.workloads, &live, &parts, &mut Restarts::new())?;
 
     eprintln!("returning to the release that ran until {:.0}", release.time);
@@ -138,7 +140,7 @@ pub(super) async fn restore(
         let Some(workload) = awaited.iter().find(|workload| workload.id == job.name()) else { continue };
         let has_failed = job.condition("Failed").is_some();
         if has_failed || !is_same(workload, &job) {
-            cluster.merge(&job, &json!({"metadata": {"annotations": {names::ROLLED_BACK: "true"}}})).await?;
+            live::exclude(cluster, &job).await?;
         }
         if jobs == Jobs::Skip {
             eprintln!("{}: not run again, so the data stays as it is", workload.name);

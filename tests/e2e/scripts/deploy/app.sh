@@ -7,7 +7,8 @@ says 'stored for the next deployment' corten app env set MAIL_KEY=hunter2
 says https://shop.example.com corten deploy --host shop.example.com --release-command 'cat /message'
 has 'web-release: completed'
 says MAIL_KEY=hunter2 get https://shop.example.com/env
-same "$(k get deployments,replicasets,jobs,pods,configmaps -o yaml | grep -c hunter2)" 0
+says secretKeyRef k get deployments,replicasets,jobs,pods,configmaps -o yaml 2> /dev/null
+lacks hunter2
 
 echo two > message
 same "$(corten deploy)" https://shop.example.com

@@ -37,7 +37,10 @@ application() {
     printf 'FROM localhost/testbox:v1\nCOPY message /\nEXPOSE 8080\n' > Dockerfile
 }
 # Adds a second user, `colleague`, with a kubeconfig of their own.
-add_colleague() { "$CORTEN" user add colleague --role edit --namespace shop --data-dir "$DATA" > "$HOME/colleague.conf"; }
+add_colleague() {
+    "$CORTEN" user add colleague --role edit --namespace shop --data-dir "$DATA" > "$HOME/colleague.conf"
+    chown 65534 "$HOME/colleague.conf"
+}
 colleague() { corten "$1" --kubeconfig "$HOME/colleague.conf" "${@:2}"; }
 
 printf '%s\n' "127.0.0.1 localhost" "$SERVER "{shop,api,www,staging,pr-1}.example.com "$OUTSIDE wrong.example.com" > hosts

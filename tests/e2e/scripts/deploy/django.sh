@@ -17,8 +17,10 @@ says '200 OK' corten app env set SECRET_KEY=hunter4 MAIL_KEY=first
 get https://shop.example.com/add/note
 soon shows 'one first [note]'
 get -X PUT -d photo https://shop.example.com/uploads/photo
-same "$(k get deployments,replicasets,jobs,pods,configmaps -o yaml | grep -c hunter)" 0
-same "$(on_node history deployment/web -n shop -o json | grep -c hunter)" 0
+says secretKeyRef k get deployments,replicasets,jobs,pods,configmaps -o yaml 2> /dev/null
+lacks hunter
+says secretKeyRef on_node history deployment/web -n shop -o json 2> /dev/null
+lacks hunter
 
 # The uploads need no database, so this request may never fail.
 for _ in $(seq 6000); do get -m70 https://shop.example.com/uploads/photo || echo -n failed; echo; sleep 0.2; done > "$HOME/requests" 2>&1 &
@@ -37,7 +39,7 @@ class Migration(migrations.Migration):
     operations = [migrations.AddField("Note", "title", models.TextField(null=True))]
 END
 says 'web-release: completed' colleague deploy
-has 'db: unchanged'
+has 'db: same settings'
 lacks warning
 says '[X] 0002_title' colleague app run django-admin showmigrations
 shows 'two second [note]'

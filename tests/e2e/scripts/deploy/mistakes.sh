@@ -21,7 +21,7 @@ echo MAIL_KEY=hunter2 > .env
 mkdir .git
 printf '[remote "origin"]\n\turl = git@git.test:team/shop.git\n' > .git/config
 says 'from compose.yaml' corten deploy --host http://shop.example.com
-lacks warning
+lacks 'this deployment'
 says 'app: unchanged' corten deploy
 
 # B has no .env, and builds an image with the same name.
@@ -40,6 +40,7 @@ same "$(k logs job/migrate)" one
 # A rejected release does not come back.
 echo rejected > message
 fails 'rolled back' corten deploy --check-path /file/missing
+same "$(grep -c 'seed: restarting' "$said")" 1
 says one corten compose run --rm app cat /message
 says one corten app run migrate
 says 'app: unchanged' corten compose up --dry-run

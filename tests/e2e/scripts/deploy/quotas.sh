@@ -39,7 +39,7 @@ corten "${deploy[@]}"
 echo four > message
 corten "${deploy[@]}"
 serves four
-quota 120Mi 1
+quota 120Mi 2
 echo five > message
 fails 'needs room for one more pod' corten "${deploy[@]}"
 lacks 'cannot be stored'

@@ -146,6 +146,40 @@ fn a_push_to_the_cluster_reaches_two_nodes_and_a_tenant() -> Result<()> {
 }
 
 #[test]
+fn a_private_image_of_an_application_needs_its_registry_only_once() -> Result<()> {
+    let Some((host, _lan)) = Host::start_with_worker()? else { return Ok(()) };
+    // The worker cannot reach it.
+    let Some(_registry) = serve_registry(&host, &host.sandbox, "first")? else { return Ok(()) };
+    script(
+        &host,
+        r#"
+        as_tenant
+        kubectl label node node-1 corten.dev/build=true
+        deploy() { $CORTEN deploy --kubeconfig tenant -p demo --no-check "$@"; }
+        echo secret | docker login localhost:5000 -u jane --password-stdin
+        echo "services: {app: {image: 'localhost:5000/app:latest', command: sleep 900, init: true, scale: 2,
+            healthcheck: {disable: true}}}" > compose.yaml
+        push localhost:5000/app:latest 1
+        says 'copying localhost:5000/app:latest' deploy --host http://app.test --port 80
+        same "$(k get pods -l compose.corten.dev/service -o jsonpath='{.items[*].spec.nodeName}' | xargs -n1 | sort | xargs)" 'node-1 node-2'
+        fails NotFound k get secret compose-registry-credentials
+
+        push localhost:5000/app:latest 2
+        says 'app: unchanged' deploy
+        c pull
+        same "$(c run --rm -T app sh -c 'echo $VERSION')" 1
+        deploy
+        same "$(versions app)" '2 2'
+        docker logout localhost:5000
+        says 'app: unchanged' deploy
+        c rollback
+        same "$(versions app)" '1 1'
+        says 'demo/corten-copies/demo-app: removed' c down -v
+        "#,
+    )
+}
+
+#[test]
 fn a_private_registry_serves_all_nodes_with_the_credentials_of_docker_login() -> Result<()> {
     let Some((host, lan)) = Host::start_with_worker()? else { return Ok(()) };
     let Some(_first) = serve_registry(&host, &host.sandbox, "first")? else { return Ok(()) };

@@ -100,6 +100,10 @@ impl Settings {
             let Some(first) = own.iter().min_by_key(|host| (host.redirect.is_some(), !host.replaces_files)) else {
                 continue;
             };
+            if project.defined[&name].get("ports").is_some_and(Node::is_override) {
+                // It is a one-off container, which publishes the ports that its options name.
+                continue;
+            }
             let mut all = routes::of(&project.defined[&name])?;
             if all.is_empty() || own.iter().any(|host| host.replaces_files) {
                 all.clear();

@@ -23,7 +23,7 @@ fn deploy(application: &mut Application, files: &[(&str, &str)], options: &str) 
     let arguments = Arguments::from_arg_matches(&command.try_get_matches_from(options.split_whitespace())?)?;
     let environment = Environment { directory: directory.path().to_owned(), ..Environment::default() };
     let mut next = application.clone();
-    let project = project::load(&arguments, &environment, "shop", &mut next)?.with_release_commands(true)?;
+    let project = project::load(&arguments, &environment, "shop", "shop", &mut next)?.with_release_commands(true)?;
     next.settings.memory = project.memory.clone();
     next.definition = Some(Definition {
         model: project.model(),

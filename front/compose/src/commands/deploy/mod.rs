@@ -126,9 +126,8 @@ async fn deploy(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::R
             .with_context(|| format!("--inherit-from: no application {source} in namespace {}", cluster.namespace))?;
         application.settings.inherit(found.settings);
     }
-    let project = project::load(arguments, environment, name, &mut application)?;
+    let project = project::load(arguments, environment, name, &cluster.namespace, &mut application)?;
     application.check_size()?;
-    eprintln!("deploying {name} to namespace {}, from {}", cluster.namespace, project.sources.join(", "));
     if !project.kept.is_empty() {
         let kept = Vec::from_iter(project.kept.iter().map(String::as_str)).join(", ");
         eprintln!("keeping the stored {kept}, which this machine lacks; `corten app env unset` removes a variable");

@@ -11,6 +11,7 @@ pub(in crate::commands) fn load(
     arguments: &Arguments,
     environment: &Environment,
     name: &str,
+    namespace: &str,
     application: &mut Application,
 ) -> anyhow::Result<Project> {
     let options = &mut application.settings.options;
@@ -24,6 +25,7 @@ pub(in crate::commands) fn load(
     let request =
         Request { options: &arguments.project, environment, name, dockerfile, selection: &[], overrides: None };
     let mut project = application.read_files(&request)?;
+    eprintln!("deploying {name} to namespace {namespace}, from {}", project.sources.join(", "));
 
     let parse = |text: &String| Host::parse(text).map_err(|message| anyhow::anyhow!("--host: {message}"));
     let mut hosts = arguments.hosts.iter().map(parse).collect::<anyhow::Result<Vec<_>>>()?;

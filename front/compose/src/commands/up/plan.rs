@@ -58,6 +58,8 @@ pub(in crate::commands) struct Plan {
     /// The workloads, and their pods and ReplicaSets.
     pub(super) live: Vec<Object>,
     pub(super) parts: Vec<Object>,
+    /// The Jobs that have earlier settings, and are not run again for the new ones.
+    pub(super) outdated: Vec<Object>,
     /// The orphans to remove.
     pub(super) removed: Vec<Object>,
     pub(super) restarts: Restarts,
@@ -85,6 +87,7 @@ impl Plan {
             is_stored: false,
             live: Vec::new(),
             parts: Vec::new(),
+            outdated: Vec::new(),
             removed: Vec::new(),
             restarts: Restarts::new(),
             images,
@@ -226,6 +229,7 @@ impl Plan {
     async fn define(&self, application: &Application, project: &Project, request: &Request<'_>) -> Application {
         let mut application = application.clone();
         application.settings.memory = project.memory.clone();
+        let earlier = application.definition.take();
         application.definition = Some(Definition {
             model: project.model(),
             files: self.target.files.clone().into_iter().collect(),
@@ -235,7 +239,7 @@ impl Plan {
             docker_sockets: self.target.docker_socket.sources.clone(),
             scale: request.scale.iter().cloned().collect(),
             revisions: BTreeMap::new(),
-            repository: review::repository(&project.directory),
+            repository: review::repository(&project.directory).or(earlier.and_then(|it| it.repository)),
             author: self.cluster.user().await.to_owned(),
         });
         application
@@ -341,6 +345,7 @@ impl Plan {
             let workloads = self.manifests.workloads.iter();
             definition.revisions.extend(workloads.map(|it| (it.id.clone(), revision::hash(&it.revision).to_owned())));
         }
+        concurrently(self.outdated.iter().map(|job| live::exclude(&self.cluster, job))).await?;
         // The release is recorded even if this fails.
         let pruned = prune::prune(&self.cluster, &*connection.registries, &self.manifests).await;
         if release::commit(&self.cluster, application, change).await.and_then(|it| pruned.map(|()| it))? {

@@ -49,7 +49,9 @@ impl Plan {
             let project = project.with_release_commands(matches!(purpose, Purpose::Update(_)))?;
             anyhow::Ok((translate(&project, &target)?, target))
         };
-        let mut one_off = None;
+        let (mut one_off, mut outdated) = (None, Vec::new());
+        // A service with `restart: "no"` may be a Job that never ends.
+        let is_running = |job: &Workload| live.iter().any(|old| old.name() == job.id && !live::has_finished(old, []));
         let (mut manifests, target) = match purpose {
             Purpose::Update(previous) => {
                 let project = application.restore(&[], None)?;
@@ -60,6 +62,11 @@ impl Plan {
                 warn(&manifests.warnings);
                 if application.is_complete() {
                     keep_changed(&mut manifests, before.as_ref().map(|(before, _)| before), application, &live)?;
+                    // Their work belongs to the code, and is done.
+                    for job in manifests.workloads.extract_if(.., |workload| workload.is_job() && !is_running(workload))
+                    {
+                        outdated.extend(live.iter().find(|old| old.name() == job.id).cloned());
+                    }
                 }
                 (manifests, target)
             }
@@ -85,7 +92,7 @@ impl Plan {
         let images = manifests.workloads.iter().map(|workload| (workload.name.clone(), image(workload))).collect();
         let mut plan = Self::with(cluster, target, manifests, credentials, images);
         (plan.one_off, plan.live, plan.parts, plan.restarts) = (one_off, live, parts, restarts);
-        (plan.application, plan.is_stored) = (Some(application.clone()), true);
+        (plan.application, plan.is_stored, plan.outdated) = (Some(application.clone()), true, outdated);
         Ok(plan)
     }
 }
@@ -122,8 +129,8 @@ impl Definition {
     }
 }
 
-/// Keeps the services that differ from their translation with the earlier settings. No Job runs again, because its work
-/// belongs to the code. Fails if something else has changed one of the others, which the update would undo.
+/// Keeps the services that differ from their translation with the earlier settings. Fails if something else has changed
+/// one of them, which the update would undo.
 fn keep_changed(
     manifests: &mut Manifests,
     before: Option<&Manifests>,
@@ -137,9 +144,9 @@ fn keep_changed(
         // `kubectl scale` may have changed the replicas that `app scale` has set.
         let mut running = live.iter().filter(|running| running.name() == workload.id);
         let is_rescaled = scale.contains_key(&workload.name) && running.any(|it| it.scale() != workload.replicas);
-        !workload.is_job() && (is_rescaled || old.is_none_or(|old| summary(old) != summary(workload)))
+        is_rescaled || old.is_none_or(|old| summary(old) != summary(workload))
     });
-    for workload in &manifests.workloads {
+    for workload in manifests.workloads.iter().filter(|workload| !workload.is_job()) {
         let running = live.iter().find(|running| running.name() == workload.id);
         let running = running.map(|running| revision::hash(live::revision(running)));
         // An interrupted attempt may have applied the new one.
