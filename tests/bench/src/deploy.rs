@@ -23,7 +23,7 @@ const DOCKERFILE: &str = r#"FROM busybox
 COPY src /www
 RUN md5sum /www/* > /sums
 EXPOSE 80
-CMD ["sh", "-c", "trap exit TERM; httpd -h /www; sleep 9000 & wait"]
+CMD ["sh", "-c", "trap exit TERM; echo $MESSAGE > /www/message; httpd -h /www; sleep 9000 & wait"]
 "#;
 
 /// Runs the benchmark `runs` times. Returns a Markdown table.
@@ -55,8 +55,8 @@ pub(crate) fn deploy(runs: usize) -> Result<String> {
     for run in 0..=runs {
         let version = format!("version {run}\n");
         laptop.write("app/src/index.html", &version)?;
-        let ours = sample(&lan.outside, &cluster, &version, ours)?;
-        let theirs = sample(&lan.outside, &dockerd, &version, theirs)?;
+        let ours = sample(&lan.outside, &cluster, "/", &version, ours)?;
+        let theirs = sample(&lan.outside, &dockerd, "/", &version, theirs)?;
         if run > 0 {
             figures.add(Figure::without_goal(0, "from a change to the first response", "ms"), ours.first_response);
             figures.add(Figure::without_goal(1, "with Docker", "ms"), theirs.first_response);
@@ -66,8 +66,29 @@ pub(crate) fn deploy(runs: usize) -> Result<String> {
             figures.add(Figure::without_goal(4, "with Docker", ""), theirs.failures.into());
         }
     }
+    measure_changes(runs, &lan.outside, &cluster, &laptop, &mut figures)?;
     measure_upload(&laptop, &mut figures)?;
     Ok(figures.table())
+}
+
+/// Changes a variable and rolls that back, first without a volume and then with one.
+fn measure_changes(runs: usize, client: &Sandbox, cluster: &Host, laptop: &Host, figures: &mut Figures) -> Result<()> {
+    let names = [
+        ["from `app env set` to the first response", "failed requests in it and in `app rollback`"],
+        ["the same with a volume", "its failed requests"],
+    ];
+    for (row, [time, failures], volume) in [(5, names[0], ""), (7, names[1], "VOLUME /data\n")] {
+        laptop.write("app/Dockerfile", &format!("{DOCKERFILE}{volume}"))?;
+        corten(laptop, "app", "deploy -e MESSAGE=before")?;
+        for _ in 0..runs {
+            let change =
+                sample(client, cluster, "/message", "after", || corten(laptop, "app", "app env set MESSAGE=after"))?;
+            let rollback = sample(client, cluster, "/message", "before", || corten(laptop, "app", "app rollback"))?;
+            figures.add(Figure::at_most(row, time, "ms", 2000.0), change.first_response);
+            figures.add(Figure::at_most(row + 1, failures, "", 0.0), (change.failures + rollback.failures).into());
+        }
+    }
+    Ok(())
 }
 
 /// Replaces a machine's link to the LAN with one that has the round trip time.
@@ -94,7 +115,13 @@ struct Sample {
 }
 
 /// Deploys a version, while a client beside the server sends requests.
-fn sample(client: &Sandbox, server: &Host, version: &str, deploy: impl Fn() -> Result<()> + Send) -> Result<Sample> {
+fn sample(
+    client: &Sandbox,
+    server: &Host,
+    path: &str,
+    version: &str,
+    deploy: impl Fn() -> Result<()> + Send,
+) -> Result<Sample> {
     let address = server.sandbox.address();
     let start = Instant::now();
     std::thread::scope(|scope| {
@@ -103,7 +130,7 @@ fn sample(client: &Sandbox, server: &Host, version: &str, deploy: impl Fn() -> R
             let mut first = None;
             let mut failures = 0;
             while !deployment.is_finished() {
-                match request(address) {
+                match request(address, path) {
                     Ok(response) => first = first.or(response.contains(version).then(Instant::now)),
                     Err(_) => failures += 1,
                 }
@@ -118,11 +145,11 @@ fn sample(client: &Sandbox, server: &Host, version: &str, deploy: impl Fn() -> R
     })
 }
 
-fn request(address: &str) -> Result<String> {
+fn request(address: &str, path: &str) -> Result<String> {
     // A lost SYN would otherwise hide the first response for a second.
     let mut stream = TcpStream::connect_timeout(&format!("{address}:80").parse()?, 5 * REQUEST_INTERVAL)?;
     stream.set_read_timeout(Some(SETTLE_TIME))?;
-    stream.write_all(format!("GET / HTTP/1.0\r\nHost: {HOST_NAME}\r\n\r\n").as_bytes())?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {HOST_NAME}\r\n\r\n").as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     ensure!(response.contains(" 200 "));
@@ -140,9 +167,9 @@ fn measure_upload(laptop: &Host, figures: &mut Figures) -> Result<()> {
     let start = Instant::now();
     corten(laptop, "large", "build -t large .")?;
     figures.add(
-        Figure::without_goal(5, "build of an unchanged 500 MB context", "ms"),
+        Figure::without_goal(9, "build of an unchanged 500 MB context", "ms"),
         milliseconds(start, Instant::now()),
     );
-    figures.add(Figure::at_most(6, "its upload, with all headers", "kB", 1000.0), (sent()? - before) / 1000.0);
+    figures.add(Figure::at_most(10, "its upload, with all headers", "kB", 1000.0), (sent()? - before) / 1000.0);
     Ok(())
 }

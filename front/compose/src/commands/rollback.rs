@@ -97,7 +97,12 @@ pub(super) async fn restore(
     let mut manifests = live::manifests(cluster, &release.objects)?;
     let live = cluster.list(&Kind::WORKLOADS).await?;
     let is_new = |object: &&Object| manifests.workloads.iter().all(|workload| workload.id != object.name());
-    let removed: Vec<&Object> = live.iter().filter(is_new).collect();
+    // The release may have had a Job that was not recorded, because a change of its variables had excluded it.
+    let definition = release.application.as_ref().and_then(|application| application.definition.as_ref());
+    let is_defined = |job: &Object| {
+        job.kind() == Kind::Job && definition.is_some_and(|it| it.images.contains_key(pods::service(job)))
+    };
+    let (unrecorded, removed): (Vec<&Object>, Vec<&Object>) = live.iter().filter(is_new).partition(|it| is_defined(it));
     let is_same = |workload: &Workload, object: &Object| {
         object.name() == workload.id && revision::hash(live::revision(object)) == revision::hash(&workload.revision)
     };
@@ -137,15 +142,17 @@ pub(super) async fn restore(
     rollout.ignores_failed_jobs = true;
     rollout.run(Until::Done, timeout).await?;
     for job in cluster.list(&[Kind::Job]).await? {
-        let Some(workload) = awaited.iter().find(|workload| workload.id == job.name()) else { continue };
-        let has_failed = job.condition("Failed").is_some();
-        if has_failed || !is_same(workload, &job) {
+        let workload = awaited.iter().find(|workload| workload.id == job.name());
+        if workload.is_none() && unrecorded.iter().all(|other| other.name() != job.name()) {
+            continue;
+        }
+        let (name, has_failed) = (pods::service(&job), job.condition("Failed").is_some());
+        if has_failed || workload.is_none_or(|workload| !is_same(workload, &job)) {
             live::exclude(cluster, &job).await?;
         }
-        if jobs == Jobs::Skip {
-            eprintln!("{}: not run again, so the data stays as it is", workload.name);
+        if jobs == Jobs::Skip || workload.is_none() {
+            eprintln!("{name}: not run again, so the data stays as it is");
         } else if has_failed {
-            let name = &workload.name;
             eprintln!(
                 "warning: {name} failed, as a migration does that finds a newer schema; `logs {name}` has its output"
             );

@@ -85,13 +85,13 @@ corten compose up --wait --build web
 fails 'has changed since its release' corten app env set A=1
 
 # An old migration that fails does not prevent a rollback.
-sed -i 's#command: \[cat, /message\]#command: [cat, /data/row], volumes: ["data:/data:ro"]#' compose.yaml
+sed -i 's#command: \[cat, /message\]#command: [get, "http://db:8080/healthz"]#' compose.yaml
 corten deploy
-sed -i 's#/data/row#/message#' compose.yaml
+sed -i 's#get, "http://db:8080/healthz"#cat, /message#' compose.yaml
 echo newer > message
 corten deploy
 same "$(sort -u ../requests)" v1
-rm "$(find "$DATA" -path '*_shop_data/row')"
+corten app exec web /testbox get http://db:8080/healthz/off
 says 'migrate failed' corten compose rollback
 serves partial
 
