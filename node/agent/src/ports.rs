@@ -36,6 +36,9 @@ pub struct PortError {
     pub message: String,
 }
 
+/// The reason of a pull to which the registry has responded with status 401 or 403. A pod reports it as `ErrImagePull`.
+pub const PULL_DENIED: &str = "ImagePullDenied";
+
 /// RuntimeClass handler names accepted by a runtime that has no other handlers.
 pub(crate) const HANDLERS: [&str; 2] = ["corten", "runc"];
 
@@ -173,7 +176,8 @@ pub struct SharedResponse {
 pub trait Images: Send + Sync + 'static {
     /// Returns the image for a reference, if it is present.
     async fn find(&self, reference: &str) -> Result<Option<Image>, PortError>;
-    /// Pulls an image, with an optional user name and password. Error reasons: `ErrImagePull`, `InvalidImageName`.
+    /// Pulls an image, with an optional user name and password. Error reasons: [`PULL_DENIED`], `ErrImagePull`,
+    /// `InvalidImageName`.
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError>;
     /// Lists the images on this node.
     async fn list(&self) -> Result<Vec<Image>, PortError>;

@@ -1,12 +1,12 @@
 //! The agent's image port, backed by the CRI image service.
 
 use async_trait::async_trait;
-use corten_agent::ports::{self, Image, PortError};
+use corten_agent::ports::{self, Image, PULL_DENIED, PortError};
 use corten_grpc::cri::{
     AuthConfig, Container, Image as CriImage, ImageSpec, ImageStatusRequest, ListContainersRequest, ListImagesRequest,
     PullImageRequest, RemoveImageRequest,
 };
-use corten_grpc::tonic::Code;
+use corten_grpc::tonic::{Code, Status};
 
 use crate::client::{Client, call_optional, call_required, to_port_error};
 use crate::info::{ImageConfig, image_config};
@@ -52,10 +52,8 @@ impl ports::Images for Images {
     async fn pull(&self, reference: &str, credential: Option<&(String, String)>) -> Result<Image, PortError> {
         let request = PullImageRequest { image: spec(reference), auth: credential.map(auth), sandbox_config: None };
         // Pulls have no timeout.
-        let pulled = self.client.images().pull_image(request).await.map_err(|status| {
-            let is_name = status.code() == Code::InvalidArgument;
-            to_port_error(if is_name { "InvalidImageName" } else { "ErrImagePull" }, &status)
-        })?;
+        let pulled = self.client.images().pull_image(request).await;
+        let pulled = pulled.map_err(|status| to_port_error(pull_reason(&status), &status))?;
         let id = pulled.into_inner().image_ref;
         let gone = || PortError { reason: "ErrImagePull", message: format!("image {id} vanished") };
         self.find(&id).await?.ok_or_else(gone)
@@ -101,10 +99,27 @@ fn auth((username, password): &(String, String)) -> AuthConfig {
     AuthConfig { username: username.clone(), password: password.clone(), ..AuthConfig::default() }
 }
 
+/// The CRI has no code for a registry's denial, so that is recognized by the HTTP status in the runtime's message.
+fn pull_reason(status: &Status) -> &'static str {
+    let message = status.message().to_ascii_lowercase();
+    match status.code() {
+        Code::InvalidArgument => "InvalidImageName",
+        _ if message.contains("401 unauthorized") || message.contains("403 forbidden") => PULL_DENIED,
+        _ => "ErrImagePull",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::labels::labels;
+
+    #[test]
+    fn a_denial_is_told_from_other_failed_pulls() {
+        let reason = |message: &str| pull_reason(&Status::unknown(message));
+        assert_eq!(reason("failed to fetch oauth token: unexpected status: 403 Forbidden"), PULL_DENIED);
+        assert_eq!(reason("failed to resolve reference \"r/web:1\": r/web:1: not found"), "ErrImagePull");
+    }
 
     #[test]
     fn images_used_by_other_owners_are_not_managed() {

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use corten_agent::ports::{self, Image, PodState, PortError, SharedPull, SharedResponse};
-use corten_image::{DiskReserve, Error, ImageRef, ImageStore, Origin, PeerPull, PeerResponse, PullOptions, Registries};
+use corten_agent::ports::{self, Image, PULL_DENIED, PodState, PortError, SharedPull, SharedResponse};
+use corten_image::{
+    DiskReserve, Error, ImageRef, ImageStore, Origin, PeerPull, PeerResponse, PullOptions, Refusal, Registries,
+};
 
 use crate::peers::Peers;
 
@@ -112,7 +114,10 @@ impl ports::Images for Images {
         let load = Arc::clone(&self.load_registries);
         let registries = store_call(move || load()).await.map_err(pull_failed)?;
         let options = PullOptions { registries, login: credential.cloned(), ..PullOptions::default() };
-        self.pull_store().pull(&reference, options).await.map(image).map_err(port_error).map_err(pull_failed)
+        self.pull_store().pull(&reference, options).await.map(image).map_err(|error| match error.refusal() {
+            Some(Refusal::Unauthorized | Refusal::Forbidden) => PortError { reason: PULL_DENIED, ..port_error(error) },
+            _ => pull_failed(port_error(error)),
+        })
     }
 
     async fn list(&self) -> Result<Vec<Image>, PortError> {

@@ -41,7 +41,9 @@ pub(super) fn pull_failure(container: Container<'_>, reason: &str, message: &str
             let create = "create secret docker-registry NAME --docker-server=HOST --docker-username=USER --docker-password=PASSWORD";
             let step = match secrets.as_str() {
                 "" => format!("If it is private, run {} and add NAME to imagePullSecrets.", kubectl(pod, create)),
-                secrets => format!("Check that its pull secrets exist and are valid for this registry: {secrets}."),
+                secrets => {
+                    format!("Check that its pull secrets exist, are for this registry and have not expired: {secrets}.")
+                }
             };
             finding(Cause::ImagePullDenied, "needs valid credentials, or its repository does not exist")
                 .next(step)

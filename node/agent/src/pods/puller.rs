@@ -11,7 +11,7 @@ use tracing::Instrument;
 
 use super::credentials::Credential;
 use super::pull_records::PullRecords;
-use crate::ports::{Image, Images, PortError, SharedPull};
+use crate::ports::{Image, Images, PULL_DENIED, PortError, SharedPull};
 
 /// Each pull holds documents and buffers. The limit is per namespace, because a slow registry can prolong a pull at will.
 const MAX_PULLS_PER_NAMESPACE: usize = 8;
@@ -112,26 +112,33 @@ async fn pull(
 }
 
 /// Tries each credential in turn, as upstream: the registry may accept only some of those that match it.
+///
+/// Unlike upstream, it ends with a pull without any if the registry has denied them all. Some registries deny an
+/// expired login even the images that they serve to everyone.
 async fn pull_from_registry(
     images: &dyn Images,
     records: &Arc<PullRecords>,
     reference: &str,
     credentials: &[Credential],
 ) -> Result<Image, PortError> {
-    let attempts = if credentials.is_empty() { vec![None] } else { credentials.iter().map(Some).collect() };
-    let mut failure = PortError { reason: "ErrImagePull", message: String::new() };
-    for credential in attempts {
+    let mut failure: Option<PortError> = None;
+    for credential in credentials.iter().map(Some).chain([None]) {
         if credential.is_some() {
             records.begin(reference).await;
+        } else if failure.as_ref().is_some_and(|failure| failure.reason != PULL_DENIED) {
+            break;
         }
         let pulled = images.pull(reference, credential.map(|credential| &credential.login)).await;
         records.end(reference, pulled.as_ref().ok().map(|image| &*image.id), credential).await;
         match pulled {
             Ok(image) => return Ok(image),
-            Err(error) => failure = error,
+            // A further denial says less than an earlier failure, which may name the credentials or another cause.
+            Err(error) if error.reason == PULL_DENIED && failure.is_some() => {}
+            Err(error) => failure = Some(error),
         }
     }
-    Err(failure)
+    let PortError { reason, message } = failure.unwrap_or(PortError { reason: PULL_DENIED, message: String::new() });
+    Err(PortError { reason: if reason == PULL_DENIED { "ErrImagePull" } else { reason }, message })
 }
 
 #[cfg(test)]
@@ -142,7 +149,8 @@ mod tests {
 
     use super::*;
 
-    /// A registry that fails every pull after one second and records the requests.
+    /// A registry that fails every pull after one second and records the requests. It denies the user `expired`
+    /// everything, and anonymous clients the image `private`.
     #[derive(Default)]
     struct Registry(Mutex<Vec<String>>);
 
@@ -156,6 +164,9 @@ mod tests {
             let user = credential.map(|(user, _)| format!("{user}@")).unwrap_or_default();
             self.0.lock().push(format!("{user}{reference}"));
             tokio::time::sleep(Duration::from_secs(1)).await;
+            if user == "expired@" || (user.is_empty() && reference == "private") {
+                return Err(PortError { reason: PULL_DENIED, message: format!("{user}{reference} is denied") });
+            }
             Err(PortError { reason: "ErrImagePull", message: "not found".to_owned() })
         }
 
@@ -177,6 +188,23 @@ mod tests {
         let all = names.iter().map(|name| pulls.pull("a", name, &[])).chain([pulls.pull("b", "other", &[])]);
         tokio::time::timeout(Duration::from_millis(500), futures::future::join_all(all)).await.expect_err("pending");
         assert_eq!(registry.0.lock()[MAX_PULLS_PER_NAMESPACE..], ["other"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_denied_credentials_lead_to_an_anonymous_pull() {
+        for (users, reference, requests, message) in [
+            (&["expired"][..], "public", "expired@public public", "not found"),
+            (&["expired"], "private", "expired@private private", "expired@private is denied"),
+            (&["valid", "expired"], "private", "valid@private expired@private", "not found"),
+            (&[], "private", "private", "private is denied"),
+        ] {
+            let (registry, dir) = (Registry::default(), tempfile::tempdir().expect("a directory"));
+            let credentials = Vec::from_iter(users.iter().map(|user| Credential::for_test(user, "login")));
+            let records = Arc::new(PullRecords::new(dir.path()));
+            let error = pull_from_registry(&registry, &records, reference, &credentials).await.expect_err("a failure");
+            assert_eq!(registry.0.lock().join(" "), requests);
+            assert_eq!((error.reason, &*error.message), ("ErrImagePull", message));
+        }
     }
 
     #[tokio::test(start_paused = true)]

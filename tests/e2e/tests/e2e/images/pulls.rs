@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use corten_image::{ImageStore, PullOptions};
+use corten_testkit::eventually;
 use serde_json::json;
 
 use super::containerd::compare;
@@ -230,6 +231,37 @@ fn tokens_that_expire_during_a_pull_are_renewed() {
             contains(&pull(sandbox, &server.image("v1"), "")?.fail()?, &["401 unauthorized", "imagePullSecrets"])?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn long_an_expired_login_blocks_only_private_images() {
+    check(|sandbox| {
+        let (content, _) = sample("a");
+        // Like GHCR, it gives a token to anyone, except to a client with an invalid password.
+        let server = Server::start(sandbox, move |request| match request.header("authorization") {
+            "" if request.has("/token") => Response::ok(r#"{"token": "anonymous"}"#),
+            _ if request.has("/token") => Response::status(403),
+            "Bearer anonymous" if !request.has("/private") => content.respond(request),
+            _ => challenge(request),
+        })?;
+        sandbox.start()?;
+        let kubectl = |line: &str| sandbox.kubectl(line.split(' ')).run();
+        let login = format!("--docker-server={} --docker-username=ci --docker-password=expired", server.host);
+        kubectl(&format!("create secret docker-registry login {login}"))?;
+        for tag in ["v1", "absent", "private"] {
+            let overrides = json!({"spec": {"imagePullSecrets": [{"name": "login"}]}});
+            kubectl(&format!("run {tag} --image={} --overrides={overrides}", server.image(tag)))?;
+        }
+        eventually("the public image is pulled, and the others are explained", Duration::from_secs(60), || {
+            contains(&kubectl("get events")?, &[&format!("Successfully pulled image \"{}\"", server.image("v1"))])?;
+            let why = |pod| {
+                let program = sandbox.inside([sandbox.program()]).args(["why", pod, "--data-dir"]);
+                program.args([sandbox.data_dir()]).output().map(|output| output.all())
+            };
+            contains(&why("pod/absent")?, &["does not exist in its registry"])?;
+            contains(&why("pod/private")?, &["needs valid credentials", "have not expired: login"])
+        })
     });
 }
 
