@@ -35,6 +35,9 @@ pub struct Description {
     /// The [names](port_name) of the ports that are published at one address only.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<IpAddr, BTreeSet<String>>,
+    /// The names that Docker Compose gives to the named volumes, by mount path.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, String>,
 }
 
 /// Returns the run time after which a container that is not ready has used up the retries of its health check.

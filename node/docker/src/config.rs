@@ -8,7 +8,7 @@ use corten_api::api::core::v1::Pod;
 use corten_base::{Clock, Random};
 use corten_client::Informers;
 use corten_image::{ClusterRegistry, ImageKeys, ImageStore, ImageUsers, Registries};
-use corten_runtime::EngineConfig;
+use corten_runtime::{Engine, EngineConfig};
 use futures::future::BoxFuture;
 
 type FindImageUsers = dyn Fn(Vec<ImageKeys>) -> BoxFuture<'static, std::io::Result<ImageUsers>> + Send + Sync;
@@ -48,6 +48,10 @@ pub struct Config {
     pub find_image_users: Box<FindImageUsers>,
     /// The cgroup root of the engine that runs `pods`.
     pub pod_cgroup_root: PathBuf,
+    /// That engine, unless pods use an external runtime.
+    pub pod_engine: Option<Arc<Engine>>,
+    /// The name of this node.
+    pub node_name: String,
     /// The pods that may mount the socket.
     pub pods: Arc<dyn LocalPods>,
     /// The node's API client and caches.

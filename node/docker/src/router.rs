@@ -21,7 +21,10 @@ pub(crate) fn route(daemon: &Daemon, request: Request) -> BoxFuture<'_, Result<R
             };
             networks::handle(&daemon.networks, change, request).boxed()
         }
-        "volumes" => volumes::handle(&daemon.volumes, request).boxed(),
+        "volumes" => {
+            let of_projects = containers::project_volumes(&daemon.containers, &request);
+            async move { volumes::handle(&daemon.volumes, of_projects.await?, request).await }.boxed()
+        }
         "build" | "grpc" | "session" | "corten" => build::handle(&daemon.builds, request).boxed(),
         "info" | "version" | "events" | "system" => system::handle(daemon, request).boxed(),
         _ => std::future::ready(unimplemented_resource(&request)).boxed(),

@@ -53,6 +53,8 @@ pub(super) fn serve(
             Box::pin(async move { workloads.users(&images).await })
         }),
         pod_cgroup_root: node.engine(Paths::engine).cgroup_root,
+        pod_engine: pods.engine.clone(),
+        node_name: node.network.node_name.clone(),
         pods,
         informers,
         network,
@@ -107,13 +109,16 @@ impl ports::Builder for Builder {
 }
 
 /// Adapts the agent, which is created later, to the Docker API.
-#[derive(Default)]
-pub(super) struct Pods(pub(super) SetOnce<Lookup>);
+pub(super) struct Pods {
+    pub(super) lookup: SetOnce<Lookup>,
+    /// The engine of pods.
+    pub(super) engine: Option<Arc<corten_runtime::Engine>>,
+}
 
 impl Pods {
     /// Waits until `select` returns a value for the pod with this UID, or for its absence.
     async fn wait_for<T>(&self, uid: &str, select: fn(Option<Arc<Pod>>) -> Option<T>) -> T {
-        let lookup = self.0.wait().await;
+        let lookup = self.lookup.wait().await;
         let mut changes = lookup.changes();
         loop {
             if let Some(value) = select(lookup.pods().iter().find(|it| it.uid == uid).map(|it| Arc::clone(&it.pod))) {

@@ -86,7 +86,8 @@ impl OpeningNode {
             if let Some(images) = &containers.builtin_images {
                 holder::start(Arc::clone(images), Arc::clone(&cluster), client.clone(), &config.jobs, tasks);
             }
-            let pods = Arc::new(docker::Pods::default());
+            let pods =
+                Arc::new(docker::Pods { lookup: tokio::sync::SetOnce::new(), engine: containers.engine.clone() });
             let docker = containers.builtin_images.as_ref().and_then(|images| {
                 let (store, network) = (images.store.clone(), Arc::clone(&network));
                 docker::serve(config, store, cluster, network, informers.clone(), Arc::clone(&pods), tasks)
@@ -139,7 +140,7 @@ impl OpeningNode {
             agent.set_revocations(Arc::clone(&revocations));
             crate::revocation::follow(revocations, client.clone(), tasks);
             // Nothing else sets it.
-            let _ = pods.0.set(agent.lookup());
+            let _ = pods.lookup.set(agent.lookup());
             crate::transfer::serve(&agent, config.transfer_layout()?);
             publish_network_state(config, &network, client.clone(), &informers, tasks);
             let ingress = ingress::start(config, &agent, &network, client, &informers, tasks);

@@ -1,11 +1,19 @@
 //! The Docker socket in a container, and the description of a service that it shows.
 
+use std::collections::BTreeMap;
+
 use corten_api::compose::{DOCKER_SOCKETS, Description};
 use serde_json::json;
 
 use super::options::Need;
 use super::ports::Ports;
 use super::{Service, Translator};
+use crate::load::Node;
+
+/// What the socket refuses. As under Docker, `:ro` has no effect on that, so every mount gets this warning.
+const LIMITS: &str = "the Docker socket shows the project's containers and volumes, and allows `exec` (without `-e`) and \
+                      `kill` for those on its node; it refuses other requests for them, such as `stop`, `restart`, \
+                      `stats`, `cp` and `run -v`";
 
 /// The Docker API of the node on which the command runs.
 #[derive(Default)]
@@ -18,20 +26,11 @@ pub(crate) struct DockerSocket {
 
 impl Translator<'_> {
     /// Makes a bind mount of Corten's Docker socket show the project. Returns whether `source` is Docker's default path.
-    pub(super) fn add_docker_socket(
-        &mut self,
-        service: &Service<'_>,
-        source: &str,
-        read_only: bool,
-    ) -> anyhow::Result<bool> {
+    pub(super) fn add_docker_socket(&mut self, service: &Service<'_>, source: &str) -> anyhow::Result<bool> {
         let socket = &self.target.docker_socket;
         if socket.sources.iter().any(|it| it == source) {
             self.set_option(service, "volumes", Need::Optional, |it| it.docker_view = Some(true))?;
-            if !read_only {
-                let message = "the Docker socket lists, inspects and follows the project's containers, but cannot change \
-                               them or run commands in them; with `:ro`, this is not reported";
-                self.warn(service, "volumes", message);
-            }
+            self.warn(service, "volumes", LIMITS);
         } else if source.ends_with("/docker.sock") && !self.target.has_extensions {
             self.warn(
                 service,
@@ -62,7 +61,53 @@ impl Translator<'_> {
             labels: labels.chain(service.node.pairs("labels")).collect(),
             ports: image.exposed_ports.into_keys().chain(declared).collect(),
             addresses: ports.addresses.clone(),
+            volumes: self.volume_names(service),
         };
         (self.target.has_extensions && description != Description::default()).then(|| json!(description).to_string())
+    }
+
+    /// Returns the Docker names of a service's named volumes. A project without the socket gets none, because a change of
+    /// the description replaces the pods.
+    fn volume_names(&self, service: &Service<'_>) -> BTreeMap<String, String> {
+        if self.target.docker_socket.sources.is_empty() {
+            return BTreeMap::new();
+        }
+        let name = |mount: &Node| {
+            let key = mount.text("source").filter(|_| mount.text("type") == Some("volume"))?;
+            let definition = self.project.resource("volumes", key)?;
+            let name = match definition.text("name") {
+                Some(name) => name.to_owned(),
+                None if definition.flag("external") => key.to_owned(),
+                None => format!("{}_{key}", self.project.name),
+            };
+            Some((mount.text("target")?.to_owned(), name))
+        };
+        service.node.items("volumes").iter().filter_map(name).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_api::compose::DESCRIPTION_ANNOTATION;
+
+    use super::*;
+    use crate::load::Options;
+    use crate::load::tests::project;
+    use crate::translate::{Target, translate};
+
+    #[test]
+    fn a_read_only_socket_is_reported_and_shows_the_names_of_volumes() {
+        let file = "{name: shop, volumes: {db_data: {}, b: {name: master_cfg}, old_data: {external: true}}, services: {a: \
+                    {image: i, volumes: ['/run/docker.sock:/s:ro', 'db_data:/a', 'b:/b', 'old_data:/c', /d]}}}";
+        let project = project(&[("compose.yaml", file)], &Options::default(), &[]).unwrap();
+        let docker_socket = DockerSocket { path: None, sources: vec!["/run/docker.sock".to_owned()] };
+        let target =
+            Target { node: Some("node-1".to_owned()), has_extensions: true, docker_socket, ..Target::default() };
+        let manifests = translate(&project, &target).unwrap();
+        assert!(manifests.warnings.iter().any(|warning| warning.contains(LIMITS)), "{:?}", manifests.warnings);
+        assert_eq!(
+            manifests.workloads[0].object.pod_annotation(DESCRIPTION_ANNOTATION),
+            r#"{"volumes":{"/a":"shop_db_data","/b":"master_cfg","/c":"old_data"}}"#
+        );
     }
 }

@@ -198,7 +198,7 @@ impl Translator<'_> {
                 mount["recursiveReadOnly"] =
                     json!((read_only && entry.text("bind.recursive") == Some("readonly")).then_some("Enabled"));
                 let source = entry.require("source")?;
-                let is_engine = self.add_docker_socket(service, source, read_only)?;
+                let is_engine = self.add_docker_socket(service, source)?;
                 // Without a type, the node would put a directory in place of a missing socket.
                 mounts.add("hostPath", json!({"path": source, "type": is_engine.then_some("Socket")}), mount);
                 mounts.has_data |= !read_only;

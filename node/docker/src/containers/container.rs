@@ -107,11 +107,7 @@ impl Container {
     }
 
     pub(super) fn emit(&self, events: &Events, action: &str, extra: &[(&str, &str)]) {
-        let record = self.record.lock();
-        let mut attributes = record.config.labels.clone();
-        let identity = [("image", record.config.image.as_str()), ("name", &record.name)];
-        attributes.extend(extra.iter().chain(&identity).map(|&(key, value)| (key.to_owned(), value.to_owned())));
-        drop(record);
+        let attributes = self.record.lock().event_attributes(extra);
         events.emit("container", action, &self.id, attributes);
     }
 

@@ -12,10 +12,11 @@ use super::config::{Config, HostConfig, items};
 use super::container::Container;
 use super::mounts::{self, MountPoint, Planned, Source};
 use super::record::{self, Record, State};
-use super::{Containers, lease_name, names, remove, rootfs, validate};
+use super::{Containers, lease_name, names, projects, remove, rootfs, validate};
 use crate::error::{Error, Result};
 use crate::http::{Request, Response, Version, go_json, response};
 use crate::networks::{Mode, Requested};
+use crate::volumes::ProjectVolumes;
 use crate::{ids, records};
 
 /// The parts of the request body that are not in [`Config`].
@@ -47,6 +48,9 @@ pub(super) async fn handle(containers: &Arc<Containers>, mut request: Request) -
     let warnings = validate::host_config(&mut body.host_config, containers.engine.has_cgroup_v2())?;
     super::links::resolve(containers, request.param("name"), &config, &mut body.host_config)?;
     let image_id = containers.images.resolve(&config.image).await?;
+    // A container without mounts can be created while the projects cannot be read.
+    let has_mounts = !items(&body.host_config.binds).is_empty() || !body.host_config.mounts.is_empty();
+    let of_projects = if has_mounts { projects::volumes(containers, &request).await? } else { Vec::new() };
     let id = ids::generate(&containers.config.random);
     let name = match request.param("name") {
         Some(name) => containers.reserve_name(name, &id)?,
@@ -57,7 +61,8 @@ pub(super) async fn handle(containers: &Arc<Containers>, mut request: Request) -
     let (shared, identity) = (Arc::clone(containers), Identity { id: id.clone(), name: name.clone(), image_id });
     let created = try_blocking(move || {
         let mut anonymous_volumes = Vec::new();
-        create(&shared, &identity, config, body, &mut anonymous_volumes).inspect_err(|_| {
+        let projects = ProjectVolumes::new(&shared.volumes, of_projects);
+        create(&shared, &identity, config, body, &projects, &mut anonymous_volumes).inspect_err(|_| {
             if let Err(error) = remove::delete_files(&shared, &identity.id, &anonymous_volumes) {
                 tracing::warn!(%error, "cannot clean up a partly created container");
             }
@@ -92,6 +97,7 @@ fn create(
     Identity { id, name, image_id }: &Identity,
     mut config: Config,
     Body { mut host_config, networking_config }: Body,
+    projects: &ProjectVolumes,
     anonymous_volumes: &mut Vec<String>,
 ) -> Result<Record> {
     let dir = containers.dir.join(id);
@@ -131,6 +137,7 @@ fn create(
         };
     }
     let planned = mounts::plan(&config, &host_config, inherited_mounts(containers, &host_config)?)?;
+    planned.iter().try_for_each(|planned| projects.refuse(&planned.volume.name))?;
     let layers = lease.add_layers(&image.layers)?;
     rootfs::create(&dir, &layers, &config.hostname).map_err(Error::io("create the container's file system"))?;
     rootfs::check_working_dir(&layers, &config.working_dir)?;

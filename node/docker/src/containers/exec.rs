@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::container::Container;
+use super::projects::LocalContainer;
 use super::streams::{self, Client, STDOUT, Selection};
 use super::{Containers, attach, requested_name, rootfs, spec, start, validate};
 use crate::error::{Error, Result};
@@ -34,9 +35,14 @@ pub(super) struct Execs(Mutex<VecDeque<Arc<Exec>>>);
 
 struct Exec {
     id: String,
-    container: Arc<Container>,
+    container: Target,
     config: ExecConfig,
     state: watch::Sender<State>,
+}
+
+enum Target {
+    Docker(Arc<Container>),
+    Service(LocalContainer),
 }
 
 #[derive(Clone, Default)]
@@ -97,18 +103,37 @@ impl Execs {
 
     /// Returns the IDs of a container's instances that have not exited.
     pub(super) fn ids_of(&self, container: &str) -> Vec<String> {
-        let is_listed =
-            |exec: &&Arc<Exec>| exec.container.id == container && !matches!(*exec.state.borrow(), State::Exited { .. });
+        let is_listed = |exec: &&Arc<Exec>| {
+            exec.container.id() == container && !matches!(*exec.state.borrow(), State::Exited { .. })
+        };
         self.0.lock().iter().filter(is_listed).map(|exec| exec.id.clone()).collect()
     }
 
     /// Removes the instances that a container's exit has made useless.
     pub(super) fn remove_unstarted(&self, container: &str) {
-        self.0.lock().retain(|exec| exec.container.id != container || !matches!(*exec.state.borrow(), State::Created));
+        self.0
+            .lock()
+            .retain(|exec| exec.container.id() != container || !matches!(*exec.state.borrow(), State::Created));
     }
 
     pub(super) fn remove_all_of(&self, container: &str) {
-        self.0.lock().retain(|exec| exec.container.id != container);
+        self.0.lock().retain(|exec| exec.container.id() != container);
+    }
+}
+
+impl Target {
+    fn id(&self) -> &str {
+        match self {
+            Self::Docker(container) => &container.id,
+            Self::Service(container) => &container.id,
+        }
+    }
+
+    fn emit(&self, events: &Events, action: &str, extra: &[(&str, &str)]) {
+        match self {
+            Self::Docker(container) => container.emit(events, action, extra),
+            Self::Service(container) => container.emit(events, action, extra),
+        }
     }
 }
 
@@ -119,9 +144,14 @@ impl Exec {
 
     fn size(&self) -> usize {
         let ExecConfig { env, cmd, user, working_dir, .. } = &self.config;
+        let attributes = match &self.container {
+            Target::Docker(_) => None,
+            Target::Service(container) => Some(&container.attributes),
+        };
         1024 + env
             .iter()
             .chain(cmd)
+            .chain(attributes.into_iter().flatten().flat_map(<[_; 2]>::from))
             .chain([user, working_dir])
             .map(|text| size_of::<String>() + text.len())
             .sum::<usize>()
@@ -150,14 +180,8 @@ pub(super) async fn create(
     container: Arc<Container>,
     mut request: Request,
 ) -> Result<Response> {
-    let config: ExecConfig = request.json().await?;
-    if config.cmd.is_empty() {
-        return Err(Error::bad_request("No exec command specified"));
-    }
+    let config = read_config(&mut request).await?;
     require_unpaused(&container, &requested_name(&request))?;
-    validate::user(&config.user)?;
-    validate::environment(&config.env)?;
-    streams::detach_keys(&config.detach_keys)?;
     if !config.user.is_empty() {
         // Clients do not show the body of a failed start request.
         let (container, user) = (Arc::clone(&container), config.user.clone());
@@ -167,16 +191,49 @@ pub(super) async fn create(
         })
         .await?;
     }
+    Ok(register(containers, Target::Docker(container), config))
+}
+
+pub(super) async fn create_in_service(
+    containers: &Containers,
+    container: LocalContainer,
+    mut request: Request,
+) -> Result<Response> {
+    let config = read_config(&mut request).await?;
+    // A shim can only replace the whole environment, and a pod does not show the values from its image and its Secrets.
+    if !config.env.is_empty() {
+        let message = "`exec` cannot set variables in a container of `corten compose`: run `env NAME=VALUE COMMAND`";
+        return Err(Error::new(StatusCode::NOT_IMPLEMENTED, message));
+    }
+    Ok(register(containers, Target::Service(container), config))
+}
+
+async fn read_config(request: &mut Request) -> Result<ExecConfig> {
+    let config: ExecConfig = request.json().await?;
+    if config.cmd.is_empty() {
+        return Err(Error::bad_request("No exec command specified"));
+    }
+    validate::user(&config.user)?;
+    validate::environment(&config.env)?;
+    streams::detach_keys(&config.detach_keys)?;
+    Ok(config)
+}
+
+fn register(containers: &Containers, container: Target, config: ExecConfig) -> Response {
     let id = ids::generate(&containers.config.random);
     let exec = Exec { id: id.clone(), container, config, state: watch::Sender::default() };
     exec.emit(&containers.events, "exec_create");
     containers.execs.insert(exec);
-    Ok(response::created(&json!({"Id": id})))
+    response::created(&json!({"Id": id}))
 }
 
 pub(super) async fn start(containers: &Arc<Containers>, id: &str, mut request: Request) -> Result<Response> {
     let (options, exec): (StartOptions, _) = (request.json().await?, containers.execs.find(id)?);
-    let (config, run) = (&exec.config, require_unpaused(&exec.container, &exec.container.id)?);
+    let config = &exec.config;
+    let run = match &exec.container {
+        Target::Docker(container) => require_unpaused(container, &container.id)?,
+        Target::Service(_) => String::new(),
+    };
     let is_first = exec.state.send_if_modified(|state| {
         let is_created = matches!(state, State::Created);
         if is_created {
@@ -191,8 +248,11 @@ pub(super) async fn start(containers: &Arc<Containers>, id: &str, mut request: R
     let stdin = config.attach_stdin && !options.detach;
     let spec = ExecSpec { args: config.cmd.clone(), tty: config.tty, stdin, live: true };
     let window = spec::window(options.console_size).or(spec::window(config.console_size));
-    let started =
-        containers.engine.exec_with(&run, &run, spec, ExecOptions { window, ..overrides(containers, &exec) }).await;
+    let overrides = ExecOptions { window, ..overrides(containers, &exec) };
+    let started = match &exec.container {
+        Target::Docker(_) => containers.engine.exec_with(&run, &run, spec, overrides).await,
+        Target::Service(container) => container.exec(spec, overrides).await,
+    };
     let started = match started {
         Ok(session) => {
             exec.state.send_replace(State::Running { pid: session.pid, resize: session.resize.clone() });
@@ -232,11 +292,17 @@ pub(super) async fn start(containers: &Arc<Containers>, id: &str, mut request: R
 fn overrides(containers: &Containers, exec: &Exec) -> ExecOptions {
     let config = &exec.config;
     let privileged = ContainerSpec { privileged: true, ..ContainerSpec::default() };
-    let record = exec.container.snapshot();
-    let mut env = spec::environment(&record.config, config.tty, &config.env);
-    let _ = super::links::add_variables(containers, &record, &mut env); // a stopped target prevents only a start
+    let env = match &exec.container {
+        Target::Docker(container) => {
+            let record = container.snapshot();
+            let mut env = spec::environment(&record.config, config.tty, &config.env);
+            let _ = super::links::add_variables(containers, &record, &mut env); // a stopped target prevents only a start
+            Some(env)
+        }
+        Target::Service(_) => None,
+    };
     ExecOptions {
-        env: Some(env),
+        env,
         cwd: (!config.working_dir.is_empty()).then(|| config.working_dir.clone().into()),
         user: (!config.user.is_empty()).then(|| User { name: config.user.clone(), ..User::default() }),
         capabilities: config.privileged.then(|| corten_runtime::container_capabilities(&privileged).ok()).flatten(),
@@ -296,7 +362,7 @@ pub(super) fn inspect(containers: &Containers, id: &str) -> Result<Response> {
         "OpenStderr": config.attach_stderr,
         "OpenStdout": config.attach_stdout,
         "CanRemove": false,
-        "ContainerID": exec.container.id,
+        "ContainerID": exec.container.id(),
         "DetachKeys": "",
         "Pid": pid,
     })))

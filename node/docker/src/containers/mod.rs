@@ -58,7 +58,7 @@ use crate::volumes::Volumes;
 use container::Container;
 pub(crate) use inspect::{disk_usage, list_all};
 pub(crate) use log_options::DRIVERS as LOG_DRIVERS;
-pub(crate) use projects::{Peer, audience};
+pub(crate) use projects::{Peer, audience, volumes as project_volumes};
 pub(crate) use recovery::{any_exist, recover, stop_all};
 pub(crate) use resources::has_swap_accounting;
 pub(crate) use routes::handle;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::config::{Config, HostConfig, RestartPolicy};
 use super::mounts::MountPoint;
+use crate::filters::Labels;
 use crate::networks::{Attachments, Member};
 
 pub(super) const FILE: &str = "container.json";
@@ -47,6 +48,10 @@ pub(super) struct Record {
 pub(super) struct PodDetails {
     pub(super) namespace: String,
     pub(super) name: String,
+    pub(super) uid: String,
+    pub(super) node: String,
+    /// The ID of its current container in the engine of that node.
+    pub(super) container_id: String,
     /// `Mounts` of the API.
     pub(super) mounts: Vec<serde_json::Value>,
 }
@@ -105,6 +110,14 @@ pub(super) struct Probe {
 }
 
 impl Record {
+    /// Returns the attributes of an event of this container.
+    pub(super) fn event_attributes(&self, extra: &[(&str, &str)]) -> Labels {
+        let mut attributes = self.config.labels.clone();
+        let identity = [("image", self.config.image.as_str()), ("name", &self.name)];
+        attributes.extend(extra.iter().chain(&identity).map(|&(key, value)| (key.to_owned(), value.to_owned())));
+        attributes
+    }
+
     /// Whether its files should survive a power loss. A container that is removed at its exit would not.
     pub(super) fn is_durable(&self) -> bool {
         !self.host_config.auto_remove

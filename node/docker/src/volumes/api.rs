@@ -6,23 +6,32 @@ use corten_base::{blocking, try_blocking};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{ANONYMOUS_LABEL, DRIVER, NewVolume, Volume, Volumes};
+use super::{ANONYMOUS_LABEL, DRIVER, NewVolume, ProjectVolumes, Volume, Volumes};
 use crate::error::{Error, Result};
 use crate::filters::Labels;
 use crate::http::{Request, Response, Version, response};
 use crate::records;
 
-pub(crate) async fn handle(volumes: &Arc<Volumes>, mut request: Request) -> Result<Response> {
+/// `of_projects` has the volumes of the compose services that the client sees.
+pub(crate) async fn handle(volumes: &Arc<Volumes>, of_projects: Vec<Volume>, mut request: Request) -> Result<Response> {
     let name = request.path.split_once('/').map(|(_, name)| name.to_owned());
     let is_create = request.method == Method::POST && name.as_deref() == Some("create");
     let new: NewVolume = if is_create { request.json().await? } else { NewVolume::default() };
     let volumes = Arc::clone(volumes);
     try_blocking(move || {
         let volumes = &*volumes;
+        let projects = ProjectVolumes::new(volumes, of_projects);
+        if is_create {
+            projects.refuse(&new.name)?;
+        }
         match (&request.method, name.as_deref()) {
             _ if is_create => Ok(response::created(&describe(volumes, &volumes.get(&volumes.create(new, None)?)?))),
-            (&Method::GET, None) => list(volumes, &request),
+            (&Method::GET, None) => list(volumes, &projects, &request),
             (&Method::POST, Some("prune")) => prune(volumes, &request),
+            (&Method::GET, Some(name)) if let Some(volume) = projects.get(name) => {
+                Ok(response::json(&describe_claim(volumes, volume)))
+            }
+            (&Method::DELETE, Some(name)) if let Err(error) = projects.refuse(name) => Err(error),
             (&Method::GET, Some(name)) => Ok(response::json(&describe(volumes, &volumes.get(name)?))),
             (&Method::DELETE, Some(name)) if request.flag("force") && volumes.get(name).is_err() => {
                 Ok(response::no_content())
@@ -63,17 +72,24 @@ fn describe(volumes: &Volumes, volume: &Volume) -> Value {
     })
 }
 
-fn list(volumes: &Volumes, request: &Request) -> Result<Response> {
+/// The files of a claim may be on another node.
+fn describe_claim(volumes: &Volumes, volume: &Volume) -> Value {
+    let mut document = describe(volumes, volume);
+    document["Mountpoint"] = json!("");
+    document
+}
+
+fn list(volumes: &Volumes, projects: &ProjectVolumes, request: &Request) -> Result<Response> {
     let filters = request.filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.boolean("dangling")?;
-    let mut found = volumes.list();
-    found.retain(|volume| {
+    let is_selected = |volume: &&Volume| {
         dangling.is_none_or(|dangling| dangling == volume.users.is_empty())
             && filters.equals("driver", DRIVER)
             && filters.matches("name", &volume.name)
             && filters.matches_labels(&volume.labels.clone().unwrap_or_default())
-    });
-    let found: Vec<Value> = found.iter().map(|volume| describe(volumes, volume)).collect();
+    };
+    let mut found = Vec::from_iter(volumes.list().iter().filter(is_selected).map(|volume| describe(volumes, volume)));
+    found.extend(projects.0.iter().filter(is_selected).map(|volume| describe_claim(volumes, volume)));
     Ok(response::json(&json!({"Volumes": found, "Warnings": null})))
 }
 

@@ -3,6 +3,7 @@
 mod api;
 mod mounts;
 mod options;
+mod projects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,6 +20,7 @@ use crate::events::Events;
 use crate::filters::Labels;
 use crate::{ids, records};
 pub(crate) use api::{disk_usage, handle};
+pub(crate) use projects::ProjectVolumes;
 
 pub(crate) const DRIVER: &str = "local";
 /// The label of volumes that were created without a name.
@@ -189,6 +191,13 @@ impl Volume {
     fn load(volumes_dir: &Path, name: &str, now: Timestamp) -> Self {
         let record = records::load(&volumes_dir.join(name).join(RECORD_FILE)).ok().flatten();
         record.unwrap_or_else(|| Self::new(name.to_owned(), now, None, None))
+    }
+
+    /// Describes the claim of a compose project, which the container `user` mounts.
+    pub(crate) fn of_project(name: &str, created: Timestamp, labels: Labels, user: &str) -> Self {
+        let mut volume = Self::new(name.to_owned(), created, Some(labels), None);
+        volume.users.insert(user.to_owned());
+        volume
     }
 
     fn new(name: String, created: Timestamp, labels: Option<Labels>, options: Option<Labels>) -> Self {

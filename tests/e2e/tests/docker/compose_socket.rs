@@ -49,6 +49,33 @@ services:
 networks: {proxy: {external: true}}
 "#;
 
+/// A service that manages its neighbours, as a certificate companion or Nextcloud AIO does.
+const MANAGED: &str = r#"
+services:
+  manager:
+    image: busybox
+    command: sleep 900
+    init: true
+    volumes:
+      - $SOCKET:/var/run/docker.sock:ro
+      - $CLI:/cli/docker:ro
+      - /usr:/usr:ro
+      - /lib:/lib:ro
+      - /lib64:/lib64:ro
+      - settings:/settings
+  near:
+    image: busybox
+    command: sh -c 'trap "echo reloaded > /tmp/state" HUP; while true; do sleep 0.1; done'
+    environment: {GREETING: hello}
+    volumes: ['web_data:/data']
+    deploy: {placement: {constraints: [node.hostname == node-1]}}
+  far:
+    image: busybox
+    command: sleep 900
+    deploy: {placement: {constraints: [node.hostname == node-2]}}
+volumes: {settings: {name: master_cfg}, web_data: {}}
+"#;
+
 fn start_proxy(host: &Host, traefik: &Path) -> Result<()> {
     let (socket, cli) = (host.socket(), host.tools.join("bin/docker"));
     host.write(".env", &format!("SOCKET={}\nTRAEFIK={}\nCLI={}", socket.display(), traefik.display(), cli.display()))?;
@@ -123,6 +150,38 @@ fn traefik_follows_the_labels_of_projects_that_share_its_network() -> Result<()>
     let events =
         "/cli/docker events --since 0 --until 0s --filter label=traefik.enable --format '{{.Action}}' | sort -u";
     assert_eq!(exec(&host, "traefik", events)?, "create\ndestroy\ndie\nrename\nstart");
+    Ok(())
+}
+
+#[test]
+fn long_a_service_finds_its_volumes_and_reloads_a_neighbour() -> Result<()> {
+    let Some((host, _lan)) = Host::start_with_worker()? else { return Ok(()) };
+    let (socket, cli) = (host.socket(), host.tools.join("bin/docker"));
+    host.write(".env", &format!("SOCKET={}\nCLI={}", socket.display(), cli.display()))?;
+    host.write("compose.yaml", MANAGED)?;
+    let output = compose(&host, &["up", "--wait"]).output()?;
+    ensure!(output.code == 0 && output.stderr.contains("it refuses other requests"), "{}", output.all());
+
+    let script = r#"PATH=$PATH:/cli
+        docker volume ls -q --filter label=com.docker.compose.project=demo
+        docker volume inspect -f '{{.Name}} {{.Driver}}' master_cfg
+        docker inspect -f '{{range .Mounts}}{{if eq .Destination "/settings"}}{{.Name}}{{end}}{{end}}' $(hostname)
+        echo input | docker exec -i -u 7 -w /data demo-near-1 sh -c 'echo $(cat) $GREETING $(id -u) $PWD; exit 3'; echo $?
+        docker kill -s HUP demo-near-1
+        docker exec demo-near-1 timeout 20 sh -c 'until grep -s . /tmp/state; do sleep 0.1; done'
+        docker events --since 0 --until $(($(date +%s) + 1)) --filter event=kill --format '{{.Actor.Attributes.name}}'
+        docker exec -e A=b demo-near-1 true 2>&1 | grep -o 'cannot set variables'
+        docker exec demo-far-1 true 2>&1 | grep -o 'runs on node node-2'
+        docker kill demo-far-1 2>&1 | grep -o 'runs on node node-2'
+        docker volume rm -f master_cfg 2>&1 | grep -o 'only lists and inspects'
+        docker run -v master_cfg:/data busybox true 2>&1 | grep -o 'only lists and inspects'"#;
+    assert_eq!(
+        exec(&host, "manager", script)?,
+        "demo_web_data\nmaster_cfg\nmaster_cfg local\nmaster_cfg\ninput hello 7 /data\n3\ndemo-near-1\nreloaded\n\
+         demo-near-1\ncannot set variables\nruns on node node-2\nruns on node node-2\nonly lists and inspects\n\
+         only lists and inspects"
+    );
+    assert_eq!(host.sh("docker volume ls -q; docker events --since 0 --until 0s --filter event=kill")?, "");
     Ok(())
 }
 

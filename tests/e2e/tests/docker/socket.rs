@@ -76,7 +76,7 @@ fn pods_keep_the_default_socket_and_only_those_of_compose_see_their_project() ->
             '/usr:/usr:ro', '/lib:/lib:ro', '/lib64:/lib64:ro', '$4/docker:/cli/docker:ro', '\$SOCKET:/var/run/docker.sock']}}" > compose.yaml
         export SOCKET=/var/run/docker.sock KUBECONFIG=$DIR/admin.conf
         SOCKET=/run/user/docker.sock compose up --dry-run 2>&1 | grep -o 'is not Corten.*'
-        compose up --wait 2>&1 | grep -o 'cannot change them'
+        compose up --wait 2>&1 | grep -o 'refuses other requests'
         kubectl get -n demo deployment a -o 'jsonpath={"{"}"apiVersion": "v1", "kind": "Pod", "metadata": {"{"}"name": "plain"}, "spec": {.spec.template.spec}}' |
             kubectl patch --local -f - -p '{"spec": {"affinity": null}}' -o json | kubectl create -n demo -f - > /dev/null
         kubectl wait -n demo --for=condition=Ready pod/plain > /dev/null
@@ -87,7 +87,7 @@ fn pods_keep_the_default_socket_and_only_those_of_compose_see_their_project() ->
     assert_eq!(
         run(&host, script)?,
         "is not Corten's socket, so it does not show the project's containers: mount /run/corten/docker.sock in its place\n\
-         cannot change them\ncompose demo-a-1\ncompose other\npod other\n"
+         refuses other requests\ncompose demo-a-1\ncompose other\npod other\n"
     );
     Ok(())
 }

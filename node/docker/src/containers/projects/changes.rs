@@ -14,10 +14,8 @@ pub(super) fn between<'a>(old: &'a [Record], new: &'a [Record]) -> Vec<(String, 
     for (before, after) in pairs {
         let Some(record) = after.or(before) else { continue };
         let mut emit = |action: &str, extra: Option<(&str, String)>| {
-            let mut attributes = record.config.labels.clone();
-            let identity = [("image", record.config.image.clone()), ("name", record.name.clone())];
-            attributes.extend(extra.into_iter().chain(identity).map(|(key, value)| (key.to_owned(), value)));
-            events.push((action.to_owned(), record, attributes));
+            let extra = extra.as_ref().map(|(key, value)| (*key, value.as_str()));
+            events.push((action.to_owned(), record, record.event_attributes(extra.as_slice())));
         };
         let [ran, runs] = [before, after].map(|record| record?.state.status.run());
         match before {

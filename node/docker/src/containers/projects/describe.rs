@@ -15,7 +15,9 @@ use sha2::{Digest, Sha256};
 
 use super::super::config::{Config, HostConfig, RestartPolicy};
 use super::super::record::{self, Health, PodDetails, Record, State, Status};
+use crate::filters::Labels;
 use crate::networks::PodNetwork;
+use crate::volumes::Volume;
 
 /// A pod of a service, which has one container.
 struct Replica<'a> {
@@ -47,6 +49,19 @@ pub(super) fn records(pods: &[&Pod], lost: &[String], now: Timestamp) -> Vec<Rec
             .extend(states.into_iter().zip(1..).map(|((replica, state), number)| replica.record(state, number, pods)));
     }
     records
+}
+
+/// Returns the volumes that these containers mount, each once.
+pub(super) fn volumes(records: &[Record]) -> Vec<Volume> {
+    let mut volumes = BTreeMap::new();
+    for record in records {
+        let project = record.config.labels.iter().filter(|(key, _)| *key == "com.docker.compose.project");
+        let labels: Labels = project.map(|(key, value)| (key.clone(), value.clone())).collect();
+        for name in record.pod.iter().flat_map(|pod| &pod.mounts).filter_map(|mount| mount["Name"].as_str()) {
+            volumes.entry(name).or_insert_with(|| Volume::of_project(name, record.created, labels.clone(), &record.id));
+        }
+    }
+    volumes.into_values().collect()
 }
 
 /// Returns the time until the records of these pods may differ without a change of a pod.
@@ -166,7 +181,15 @@ impl<'a> Replica<'a> {
         host_config.restart_policy = self.restart_policy();
         host_config.privileged = self.container.security_context.as_ref().and_then(|it| it.privileged) == Some(true);
         let image_id = self.status.map_or("", |status| status.image_id.rsplit('@').next().unwrap_or_default());
-        let namespace = pod.namespace().unwrap_or_default();
+        let engine_id = self.status.and_then(|status| status.container_id.as_ref()?.rsplit("://").next());
+        let details = PodDetails {
+            namespace: pod.namespace().unwrap_or_default(),
+            name: pod.name_any(),
+            uid: pod.uid().unwrap_or_default(),
+            node: node(pod).cloned().unwrap_or_default(),
+            container_id: engine_id.unwrap_or_default().to_owned(),
+            mounts: self.mounts(),
+        };
         Record {
             version: record::VERSION,
             id: container_id(pod),
@@ -179,7 +202,7 @@ impl<'a> Replica<'a> {
             attachments: network.into(),
             name,
             state,
-            pod: Some(Box::new(PodDetails { namespace, name: pod.name_any(), mounts: self.mounts() })),
+            pod: Some(Box::new(details)),
         }
     }
 
@@ -271,8 +294,9 @@ impl<'a> Replica<'a> {
             let mut document = match (&volume.host_path, &volume.persistent_volume_claim) {
                 (Some(source), _) => json!({"Type": "bind", "Source": source.path}),
                 (_, claim) => {
-                    let name = format!("{}_{}", self.project, claim.as_ref()?.claim_name);
-                    json!({"Type": "volume", "Name": name, "Source": ""})
+                    let derived = format!("{}_{}", self.project, claim.as_ref()?.claim_name);
+                    let name = self.description.volumes.get(&mount.mount_path).unwrap_or(&derived);
+                    json!({"Type": "volume", "Name": name, "Source": "", "Driver": crate::volumes::DRIVER})
                 }
             };
             (document["Destination"], document["RW"]) = (json!(mount.mount_path), json!(mount.read_only != Some(true)));

@@ -1,8 +1,9 @@
-//! The services of compose projects, as containers that can be read but not changed. Only a pod with the option
+//! The services of compose projects, as containers whose life cycle belongs to the cluster. Only a pod with the option
 //! `dockerView` sees them.
 //!
 //! - `describe` converts pods to records, and `changes` the difference between records to events. Both are pure.
 //! - `view` watches the pods for one client, `cache` holds them, and `logs` reads their logs.
+//! - `local` signals those of this node, and runs commands in them.
 //!
 //! Invariant: a client that may have a view gets all of it or an error. A proxy keeps its routes after an error, but
 //! drops them after an incomplete list.
@@ -10,6 +11,7 @@
 mod cache;
 mod changes;
 mod describe;
+mod local;
 mod logs;
 #[cfg(test)]
 mod tests;
@@ -26,9 +28,11 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, watch};
 
 use super::record::Record;
-use super::{Containers, inspect};
+use super::{Containers, exec, inspect, spec};
 use crate::error::{Error, Result};
-use crate::http::{Request, Response};
+use crate::http::{Request, Response, response};
+use crate::volumes::Volume;
+pub(super) use local::LocalContainer;
 use view::Snapshot;
 
 /// Time limit for the node to find a client's pod, and for the first list of its view.
@@ -70,7 +74,16 @@ pub(super) fn visible<'a>(
     async { Ok(view.await?.map(|(_, records)| records.to_vec()).unwrap_or_default()) }
 }
 
-/// Finds one of them by name, by the name of its pod, which is its default host name, or by a prefix of its ID.
+/// Returns the volumes of those containers.
+pub(crate) fn volumes<'a>(
+    containers: &'a Arc<Containers>,
+    request: &Request,
+) -> impl Future<Output = Result<Vec<Volume>>> + use<'a> {
+    let view = open(containers, peer(request));
+    async { Ok(view.await?.map(|(_, records)| describe::volumes(&records)).unwrap_or_default()) }
+}
+
+/// Finds a container by name, by the name of its pod, which is its default host name, or by a prefix of its ID.
 pub(super) fn find<'a>(
     containers: &'a Arc<Containers>,
     request: &Request,
@@ -96,14 +109,23 @@ pub(super) async fn handle(
     action: &[&str],
     request: Request,
 ) -> Result<Response> {
+    let audience = audience(containers, &request).await?.unwrap_or_default();
     match (request.method.as_str(), action) {
         ("GET", ["json"]) => inspect::describe(containers, &record, request).await,
         ("GET", ["logs"]) => logs::handle(containers.config.informers.client(), &record, request).await,
+        ("POST", ["exec"]) => {
+            exec::create_in_service(containers, LocalContainer::new(containers, &record, audience)?, request).await
+        }
+        ("POST", ["kill"]) => {
+            let signal = request.param("signal").map_or(Ok(libc::SIGKILL), spec::signal)?;
+            LocalContainer::new(containers, &record, audience)?.kill(&containers.events, signal).await?;
+            Ok(response::no_content())
+        }
         _ => Err(Error::new(
             StatusCode::NOT_IMPLEMENTED,
             format!(
-                "{} belongs to `corten compose`, whose containers this API only lists, inspects and follows: use that \
-                 command or kubectl",
+                "{} belongs to `corten compose`, for whose containers this API has only `ps`, `inspect`, `events`, \
+                 `logs`, `exec` and `kill`: use that command or kubectl",
                 record.name
             ),
         )),
