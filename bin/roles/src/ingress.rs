@@ -7,7 +7,7 @@ use corten_api::status::Status;
 use corten_apiserver::{Response, RouteRequest};
 use corten_client::Key;
 use corten_ingress_controller::{Config, Controller, Reader};
-use corten_routes::{FEED_VERSION, version_1};
+use corten_routes::FEED_VERSIONS;
 use corten_server::{ServerContext, require_method};
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full};
@@ -39,9 +39,10 @@ async fn handle(state: Arc<(Arc<ServerContext>, Arc<Controller>)>, request: Rout
     require_method(&request, &[http::Method::GET])?;
     let ((cx, controller), node) = (&*state, request.node("only nodes can read the routing table")?);
     match &request.path[..] {
-        [version] if version == FEED_VERSION || version == version_1::FEED_VERSION => {
-            let (is_server, needs_version_1) = (node == cx.name(), version == version_1::FEED_VERSION);
-            let lines = controller.feed(Reader { node: node.to_owned(), is_server, needs_version_1 });
+        [path] => {
+            let version = FEED_VERSIONS.into_iter().find(|it| it.path == *path).ok_or_else(Status::no_such_path)?;
+            let is_server = node == cx.name();
+            let lines = controller.feed(Reader { node: node.to_owned(), is_server, version });
             // This server's own node cannot ask another, and its routes follow the informers.
             cx.api()?.feed_lines(lines.boxed(), !is_server)
         }

@@ -7,7 +7,7 @@ use corten_api::api::core::v1::ObjectReference;
 use corten_api::status::Status;
 use corten_base::Clock;
 use corten_client::{Informers, Recorder};
-use corten_routes::{Table, version_1};
+use corten_routes::{FeedVersion, Table};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use tokio::sync::watch;
@@ -29,8 +29,8 @@ pub struct Reader {
     pub node: String,
     /// Whether it is the node of this server.
     pub is_server: bool,
-    /// Whether it knows only version 1 of the table.
-    pub needs_version_1: bool,
+    /// The version of the table that it has asked for.
+    pub version: FeedVersion,
 }
 
 /// The ingress controller of one server.
@@ -89,7 +89,7 @@ impl Controller {
                 loop {
                     let table =
                         plans.borrow_and_update().as_ref().map(|it| it.table_for(&reader.node, reader.is_server));
-                    let table = if reader.needs_version_1 { table.map(version_1::convert) } else { table };
+                    let table = table.map(reader.version.convert);
                     if let Some(update) = table.as_ref().and_then(|table| table.changes_since(sent.as_ref())) {
                         let line = update.to_line();
                         let _span = tracing::debug_span!("routes", node = reader.node).entered();

@@ -9,7 +9,10 @@ use std::sync::Arc;
 use corten_api::api::core::v1 as core;
 use corten_api::api::discovery::v1::EndpointSlice;
 use corten_api::ip_family::IpFamily;
-use corten_api::well_known::{EXCLUDE_FROM_BALANCERS_LABEL, INGRESS_ERROR_ANNOTATION, ingress_ports};
+use corten_api::well_known::{
+    COMPOSE_PROJECT_LABEL, EXCLUDE_FROM_BALANCERS_LABEL, INGRESS_ERROR_ANNOTATION, REPLACED_PODS_ANNOTATION,
+    ingress_ports,
+};
 use corten_base::Timestamp;
 use corten_client::Key;
 use kube::ResourceExt;
@@ -69,6 +72,8 @@ pub(crate) struct Service {
     pub(crate) addresses: Vec<IpAddr>,
     /// Its TCP ports.
     pub(crate) ports: Vec<Port>,
+    /// The names in its [`REPLACED_PODS_ANNOTATION`]; `None` unless it belongs to a compose project.
+    pub(crate) replaced_pods: Option<Vec<String>>,
 }
 
 #[derive(PartialEq)]
@@ -81,8 +86,17 @@ pub(crate) struct Port {
 #[derive(PartialEq)]
 pub(crate) struct Slice {
     pub(crate) ports: BTreeMap<String, u16>,
-    /// The serving endpoints, and whether each is ready and not terminating.
-    pub(crate) endpoints: Vec<(IpAddr, bool)>,
+    /// The serving endpoints.
+    pub(crate) endpoints: Vec<Endpoint>,
+}
+
+#[derive(PartialEq)]
+pub(crate) struct Endpoint {
+    pub(crate) address: IpAddr,
+    /// Whether it is ready and not terminating.
+    pub(crate) is_ready: bool,
+    /// The name of its pod, if that belongs to a compose project.
+    pub(crate) pod: Option<Box<str>>,
 }
 
 #[derive(PartialEq)]
@@ -215,6 +229,10 @@ fn service(service: &core::Service) -> Option<Service> {
         is_balanced: spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none(),
         addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
         ports: ports.collect(),
+        replaced_pods: service.labels().contains_key(COMPOSE_PROJECT_LABEL).then(|| {
+            let list = service.annotations().get(REPLACED_PODS_ANNOTATION);
+            list.iter().flat_map(|list| list.split_terminator(',')).map(str::to_owned).collect()
+        }),
     })
 }
 
@@ -223,11 +241,14 @@ fn slice(slice: &EndpointSlice) -> Option<(Key, Slice)> {
     let service = slice.labels().get(SERVICE_NAME_LABEL).filter(|_| slice.address_type != "FQDN")?;
     let ports = slice.ports.iter().flatten().filter(|port| is_tcp(port.protocol.as_ref()));
     let ports = ports.filter_map(|port| Some((port.name.clone().unwrap_or_default(), port.port?.try_into().ok()?)));
+    let is_compose = slice.labels().contains_key(COMPOSE_PROJECT_LABEL);
     let endpoints = slice.endpoints.iter().flatten().filter_map(|endpoint| {
         let state = endpoint.conditions.clone().unwrap_or_default();
         let is_ready = state.ready != Some(false);
         let is_serving = is_ready || (state.serving == Some(true) && state.terminating == Some(true));
-        is_serving.then_some((endpoint.addresses.first()?.parse().ok()?, is_ready))
+        let pod = endpoint.target_ref.as_ref().filter(|_| is_compose).and_then(|pod| pod.name.as_deref());
+        let address = endpoint.addresses.first()?.parse().ok()?;
+        is_serving.then(|| Endpoint { address, is_ready, pod: pod.map(Into::into) })
     });
     Some((Key::new(slice.namespace()?, service), Slice { ports: ports.collect(), endpoints: endpoints.collect() }))
 }

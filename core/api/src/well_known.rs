@@ -43,7 +43,7 @@ pub const OWN_NAMES_ANNOTATION: &str = "corten.dev/own-names";
 /// Annotation of a ReplicaSet: the names, separated by commas, of the pods that have finished and are not replaced.
 pub const FINISHED_PODS_ANNOTATION: &str = "corten.dev/finished-pods";
 /// Annotation of a compose Service: the names, separated by commas, of pods that are about to stop. Nodes hold new
-/// connections until another pod is ready.
+/// connections, and ingress proxies requests, until another pod is ready.
 pub const REPLACED_PODS_ANNOTATION: &str = "compose.corten.dev/replaced-pods";
 /// Condition of a pod with the option `awaitListener`: it listens on a port, or has had its time.
 pub const LISTENING_CONDITION: &str = "corten.dev/Listening";

@@ -1,9 +1,11 @@
 //! The routing table that the ingress controller sends to the proxies.
 //!
 //! Architecture invariant: a proxy never ignores a part of a rule, which could be its access control. Unknown fields
-//! are errors, and a change of a released format needs a new [`FEED_VERSION`].
+//! are errors, and a change of a released format needs a new entry in [`FEED_VERSIONS`].
 
 mod access;
+mod compose;
+mod feed;
 pub mod path;
 mod rule;
 mod table;
@@ -11,6 +13,8 @@ mod template;
 pub mod version_1;
 
 pub use access::{Access, Authentication, BasicAuth, ForwardAuth, Throttle};
+pub use compose::ComposeService;
+pub use feed::{FEED_VERSIONS, FeedVersion};
 pub use rule::{
     Action, AffinityCookie, Backend, Balancing, Condition, Cors, HeaderChanges, Limits, Match, Mirror, PathMatch,
     Protocol, Redirect, ResponseHeader, Retry, Rewrite, Route, Rule,
@@ -18,8 +22,6 @@ pub use rule::{
 pub use table::{BackendTls, Certificate, IdentityProvider, Passwords, Settings, Site, Table, Update};
 pub use template::{Template, Variable};
 
-/// The subpath of the API server's route `ingress` at which a node reads its [`Update`]s, one JSON document per line.
-pub const FEED_VERSION: &str = "2";
 /// Where an ACME server requests the responses to HTTP-01 challenges.
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
@@ -38,7 +40,7 @@ pub fn is_connection_header(name: &http::HeaderName) -> bool {
     )
 }
 
-/// Keeps a field that [`version_1`] lacks out of the JSON while it is unused.
+/// Keeps a field that an earlier version lacks out of the JSON while it is unused.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

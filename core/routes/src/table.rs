@@ -11,7 +11,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
 
-use crate::{Rule, is_default};
+use crate::{ComposeService, Rule, is_default};
 
 type Entries<T> = BTreeMap<Arc<str>, Arc<T>>;
 /// The entries that differ; `None` removes one.
@@ -34,6 +34,8 @@ pub struct Table {
     pub passwords: Entries<Passwords>,
     /// The settings of TLS connections to backends.
     pub backend_tls: Entries<BackendTls>,
+    /// The Service ports that belong to compose projects, with their keys in [`Self::endpoints`].
+    pub compose: Entries<ComposeService>,
 }
 
 /// The hash of each user's password, as `htpasswd` writes it.
@@ -156,6 +158,8 @@ pub struct Update {
     passwords: Changes<Passwords>,
     #[serde(skip_serializing_if = "is_default")]
     backend_tls: Changes<BackendTls>,
+    #[serde(skip_serializing_if = "is_default")]
+    compose: Changes<ComposeService>,
 }
 
 impl Update {
@@ -184,6 +188,7 @@ impl Table {
             providers: difference(&old.providers, &self.providers),
             passwords: difference(&old.passwords, &self.passwords),
             backend_tls: difference(&old.backend_tls, &self.backend_tls),
+            compose: difference(&old.compose, &self.compose),
         };
         (update != Update::default()).then_some(update)
     }
@@ -202,6 +207,7 @@ impl Table {
         merge(&mut self.providers, update.providers);
         merge(&mut self.passwords, update.passwords);
         merge(&mut self.backend_tls, update.backend_tls);
+        merge(&mut self.compose, update.compose);
     }
 }
 

@@ -1,20 +1,18 @@
 //! The table for the proxies of release 0.1.0, which run on workers that have not been upgraded.
 //!
 //! They keep doing what they did in that release: a rule that needs a later feature to be safe or correct refuses its
-//! requests, and the other features have no effect. A version 1 table is also a valid table of the current version.
+//! requests, and the other features have no effect.
 
 use std::sync::Arc;
 
 use crate::{Access, Action, Cors, ForwardAuth, Match, Rewrite, Route, Rule, Settings, Site, Table, Template};
 
-/// Its value of [`crate::FEED_VERSION`].
-pub const FEED_VERSION: &str = "1";
 const SIGN_IN_VARIABLES: [&str; 5] = ["scheme", "host", "http_host", "request_uri", "escaped_request_uri"];
 
 /// Returns a table without anything that version 1 lacks.
 #[must_use]
 pub fn convert(table: Table) -> Table {
-    let Table { settings, sites, endpoints, certificates, providers, passwords: _, backend_tls: _ } = table;
+    let Table { settings, sites, endpoints, certificates, providers, passwords: _, backend_tls: _, compose: _ } = table;
     let sites = sites.into_iter().map(|(key, it)| (key, Arc::new(site(Arc::unwrap_or_clone(it))))).collect();
     let settings = Settings { default_certificate: None, ..settings };
     Table { settings, sites, endpoints, certificates, providers, ..Table::default() }

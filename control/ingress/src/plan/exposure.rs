@@ -37,7 +37,7 @@ fn api_service() -> Key {
 impl<'a> Exposure<'a> {
     pub(super) fn new(cluster: &'a Cluster, has_pool: bool) -> Self {
         let slices = cluster.slices.get(&api_service()).into_iter().flat_map(|slices| slices.values());
-        let servers: Vec<_> = slices.flat_map(|slice| &slice.endpoints).map(|(address, _)| *address).collect();
+        let servers: Vec<_> = slices.flat_map(|slice| &slice.endpoints).map(|it| it.address).collect();
         let is_server = |node: &Node| node.addresses.first().is_some_and(|address| servers.contains(address));
         let runs_proxy = |node: &Node| !node.is_excluded && (node.is_labelled || is_server(node));
         let nodes = cluster.nodes.iter().filter(|(_, node)| runs_proxy(node)).collect();

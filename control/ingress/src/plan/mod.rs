@@ -8,6 +8,7 @@ mod budget;
 mod canaries;
 mod certificates;
 mod conditions;
+mod endpoints;
 mod exposure;
 mod gateways;
 mod hosts;

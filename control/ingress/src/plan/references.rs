@@ -1,17 +1,14 @@
 //! Resolves references to Services and Secrets, and adds what they hold to the table.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use corten_api::ip_family::keep_one_family;
 use corten_client::Key;
 use corten_oidc::Remote;
 use corten_routes::{Backend, Protocol, Route};
 use ring::hmac;
 use serde_json::Value;
 
-use super::{Planner, Problem, Problems, problem};
+use super::{Planner, Problem, Problems, endpoints, problem};
 use crate::annotations::PasswordSource;
 use crate::inputs::{AUTH_NAMESPACES_ANNOTATION, BACKEND_NAMESPACES_ANNOTATION, Port, Service};
 use crate::metadata::Kind;
@@ -84,9 +81,11 @@ impl<'a> Planner<'a> {
         let missing = |why: &str| problem("BackendNotFound", format!("Service {key} {why}"));
         let name = format!("{key}:{}", port.number);
         if !self.plan.table.endpoints.contains_key(&*name) {
-            let endpoints = self.endpoints(key, &port.name);
-            self.charge(key, ENDPOINT_BYTES * endpoints.len())
+            let endpoints = endpoints::usable(&self.inputs.cluster, key, &port.name);
+            let compose = endpoints::compose_service(&self.inputs.cluster, key, &port.name);
+            self.charge(key, ENDPOINT_BYTES * endpoints.len() + compose.as_ref().map_or(0, encoded_length))
                 .map_err(|why| missing(&format!("is left out: {why}")))?;
+            self.plan.table.compose.extend(compose.map(|compose| (name.as_str().into(), Arc::new(compose))));
             self.plan.table.endpoints.insert(name.as_str().into(), Arc::new(endpoints));
         }
         let mut protocol = object.options().protocol.unwrap_or(Protocol {
@@ -96,19 +95,6 @@ impl<'a> Planner<'a> {
         let tls =
             self.backend_tls(object, key, port, &mut protocol).map_err(|why| missing(&format!("needs TLS: {why}")))?;
         Ok(Backend { service: Some(name), weight: 1, protocol, tls, ..Backend::default() })
-    }
-
-    /// Terminating endpoints are used only while none is ready.
-    fn endpoints(&self, service: &Key, port: &str) -> Vec<SocketAddr> {
-        let slices = self.inputs.cluster.slices.get(service).into_iter().flat_map(|slices| slices.values());
-        let slices = slices.filter_map(|slice| Some((&slice.endpoints, *slice.ports.get(port)?)));
-        let all =
-            slices.flat_map(|(all, port)| all.iter().map(move |(ip, ready)| (SocketAddr::new(*ip, port), *ready)));
-        let has_ready = all.clone().any(|(_, is_ready)| is_ready);
-        let usable = all.filter(|(_, is_ready)| *is_ready || !has_ready).map(|(address, _)| address);
-        let mut endpoints = BTreeSet::from_iter(usable).into_iter().collect();
-        keep_one_family(&mut endpoints, SocketAddr::ip);
-        endpoints
     }
 
     /// Resolves a reference of Gateway API to a core kind. Another namespace must have granted it.

@@ -158,6 +158,42 @@ fn a_dual_stack_ingress_has_both_addresses_and_each_pod_once() {
 }
 
 #[test]
+fn only_current_proxies_learn_the_releases_and_replaced_pods_of_a_compose_service() {
+    let table = |labels: Value, replaced: &str| {
+        let endpoint = |host: u8, pod: &str, conditions: Value| json!({"addresses": [format!("10.42.1.{host}")], "targetRef": {"name": pod}, "conditions": conditions});
+        let endpoints = [
+            endpoint(1, "shop-old-a", json!({"ready": false, "serving": true, "terminating": true})),
+            // The fallback makes a pod ready before its health check passes.
+            endpoint(2, "shop-new-b", json!({"ready": true, "serving": false})),
+            endpoint(3, "shop-new-c", json!({"ready": false})),
+        ];
+        let annotations = json!({"compose.corten.dev/replaced-pods": replaced});
+        let mut metadata = json!({"namespace": "a", "name": "shop", "labels": labels, "annotations": annotations});
+        let service = json!({"kind": "Service", "metadata": metadata, "spec": {"ports": [{"port": 80}]}});
+        let backend = json!({"service": {"name": "shop", "port": {"number": 80}}});
+        let ingress = json!({"kind": "Ingress", "metadata": metadata, "spec": {"defaultBackend": backend}});
+        metadata["labels"]["kubernetes.io/service-name"] = json!("shop");
+        let slice =
+            json!({"kind": "EndpointSlice", "metadata": metadata, "ports": [{"port": 80}], "endpoints": endpoints});
+        plan(&load(&format!("- {service}\n- {slice}\n- {ingress}")), &Config::default(), Timestamp::MAX).table
+    };
+    let project = json!({"compose.corten.dev/project": "shop"});
+    for (replaced, has_successor) in [("shop-old-a", true), ("shop-old-a,shop-new-b", false)] {
+        let table = table(project.clone(), replaced);
+        let expected = json!({
+            "replaced_pods": Vec::from_iter(replaced.split(',')),
+            "has_successor": has_successor,
+            "releases": {"shop-old": ["10.42.1.1:80"], "shop-new": ["10.42.1.2:80"]},
+        });
+        assert_eq!(json!(table.compose["a/shop:80"]), expected);
+        let is_sent = corten_routes::FEED_VERSIONS
+            .map(|version| json!((version.convert)(table.clone()).changes_since(None)).get("compose").is_some());
+        assert_eq!(is_sent, [true, false, false]);
+    }
+    assert_eq!(table(json!({}), "shop-old-a").compose.len(), 0);
+}
+
+#[test]
 fn invalid_ingresses() {
     expect_file!["testdata/invalid.txt"].assert_eq(&summarize(include_str!("testdata/invalid.yaml")));
 }

@@ -20,6 +20,8 @@ const MAX_COOKIES: usize = 8;
 pub(super) enum Preference {
     Any,
     Endpoint(SocketAddr),
+    /// This pod of a compose service and no other, even if it is terminating or about to be replaced.
+    Only(SocketAddr),
     /// The one whose [`token`] ranks highest for this key.
     Key(u64),
 }

@@ -24,7 +24,7 @@ pub(super) fn send_copies(rule: &Arc<Rule>, exchange: &Exchange, head: &mut Part
         tokio::spawn(async move {
             let backend = rule.mirror(index);
             let destination = Destination { worker: &worker, rule: &rule, backend, preference: Preference::Any };
-            let _ = destination.fetch(request, TIMEOUT).await;
+            let _ = destination.fetch(request, TIMEOUT, upstream::MAX_FETCHED_BYTES).await;
             drop(permit);
         });
     }

@@ -4,6 +4,7 @@
 
 mod access_log;
 mod affinity;
+mod assets;
 mod auth;
 mod body;
 mod certificates;
@@ -15,6 +16,7 @@ mod forwarded;
 mod handler;
 mod headers;
 mod health;
+mod hold;
 mod limiter;
 mod matcher;
 mod metrics;
@@ -46,7 +48,7 @@ use corten_routes::{Table, Update};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -54,6 +56,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::protocol::{Problem, Traffic};
 use access_log::AccessLog;
+use assets::Assets;
 use limiter::Limiter;
 use metrics::Metrics;
 use pool::Pool;
@@ -87,6 +90,10 @@ struct Shared {
     hashing: Arc<Semaphore>,
     compressing: Arc<Semaphore>,
     mirroring: Arc<Semaphore>,
+    /// Permits to hold a request, and the event for which those wait.
+    holding: Semaphore,
+    table_changed: Notify,
+    assets: Assets,
     metrics: Metrics,
     log: Option<Arc<AccessLog>>,
     connections: TaskTracker,
@@ -117,15 +124,19 @@ impl Proxy {
         internal_ranges: &[ipnet::IpNet],
         clock: Clock,
     ) -> io::Result<Self> {
+        let limiter = Limiter::for_this_machine();
         let shared = Arc::new(Shared {
             log: log_directory.map(|directory| AccessLog::start(directory, clock.clone())),
             clock,
             random: Random::system(),
-            limiter: Limiter::for_this_machine(),
             throttles: Arc::default(),
             hashing: Arc::new(Semaphore::new(threads.div_ceil(2))),
             compressing: Arc::new(Semaphore::new(compression::MAX_CONCURRENT)),
             mirroring: Arc::new(Semaphore::new(mirror::MAX_CONCURRENT)),
+            holding: Semaphore::new(limiter.capacity / hold::SLOTS_PER_REQUEST),
+            table_changed: Notify::new(),
+            assets: Assets::for_this_machine(),
+            limiter,
             metrics: Metrics::default(),
             connections: TaskTracker::new(),
             is_draining: AtomicBool::new(false),
@@ -154,6 +165,8 @@ impl Proxy {
             *worker.router.lock() = Arc::clone(&router);
             worker.pool.endpoints_changed();
         }
+        self.shared.table_changed.notify_waiters();
+        self.shared.assets.record_changes(&previous, &self.table);
         self.shared.metrics.forget_unused();
         self.shared.metrics.record_changes(&previous, &self.table);
     }

@@ -7,19 +7,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use corten_oidc::{HttpClient, Remote};
-use corten_routes::{self as routes, Action, Settings, Table, path};
+use corten_routes::{self as routes, Action, ComposeService, Settings, Table, path};
 use http::request::Parts;
 use ipnet::IpNet;
 use rustls::ServerConfig;
 use rustls::server::ClientHello;
+use tokio::time::Instant;
 
 use super::affinity::{self, Preference};
 use super::auth::{Provider, Users};
 use super::certificates::{self, Certificate, Connector};
 use super::headers::{contains, with_dashes};
+use super::hold::Hold;
 use super::metrics::Metrics;
 use super::response::Failure;
-use super::rule::Rule;
+use super::rule::{Backend, Rule};
 
 /// Compiled entries, each with its source.
 type Compiled<S, T> = HashMap<Arc<str>, (Arc<S>, Arc<T>)>;
@@ -37,6 +39,7 @@ pub(super) struct Router {
     providers: Compiled<routes::IdentityProvider, Provider>,
     users: Compiled<routes::Passwords, Users>,
     connectors: Compiled<routes::BackendTls, Connector>,
+    compose: HashMap<Arc<str>, (Arc<ComposeService>, Hold)>,
 }
 
 pub(super) struct Site {
@@ -66,7 +69,13 @@ impl Router {
         for (source, site) in sites.values() {
             hosts.entry(source.port).or_default().insert(source.host.trim_start_matches('*').into(), Arc::clone(site));
         }
+        let now = Instant::now();
+        let compose = table.compose.iter().map(|(key, service)| {
+            let hold = old.compose.get(key).map(|(known, hold)| hold.next(known, service, now));
+            (Arc::clone(key), (Arc::clone(service), hold.unwrap_or_default()))
+        });
         Self {
+            compose: compose.collect(),
             settings: table.settings.clone(),
             has_passthrough: table.sites.values().any(|site| site.passthrough.is_some()),
             internal_ranges: Arc::clone(&old.internal_ranges),
@@ -138,6 +147,7 @@ impl Router {
                 let is_usable = accepts(address) && all.contains(&address);
                 if is_usable { Some(address) } else { self.endpoint(service, Preference::Any, [accepts; 2]) }
             }
+            Preference::Only(address) => self.compose.get(service)?.0.release_of(address).map(|_| address),
             Preference::Key(key) => filters.find_map(|accepts| {
                 let accepted = all.iter().zip(state.tokens(all)).filter(|(address, _)| accepts(**address));
                 accepted.max_by_key(|(_, token)| affinity::rank(key, **token)).map(|(address, _)| *address)
@@ -158,6 +168,15 @@ impl Router {
     /// All endpoints of a Service.
     pub(super) fn endpoints(&self, service: &str) -> &[SocketAddr] {
         self.endpoints.get(service).map_or(&[], |(all, _)| all)
+    }
+
+    /// Returns the pods of a backend, if it belongs to a compose project.
+    pub(super) fn compose_service(&self, backend: &Backend) -> Option<&ComposeService> {
+        self.compose.get(backend.service.as_deref()?).map(|(service, _)| &**service)
+    }
+
+    pub(super) fn hold(&self, backend: &Backend) -> &Hold {
+        backend.service.as_deref().and_then(|service| self.compose.get(service)).map_or(&Hold::Over, |(_, hold)| hold)
     }
 
     pub(super) fn provider(&self, key: &str) -> Result<&Provider, Failure> {

@@ -22,6 +22,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 
 use super::affinity::{self, Preference};
+use super::assets::Asset;
 use super::body::{ClientBody, Content, Deadline, Download, RequestBody};
 use super::exchange::Exchange;
 use super::pool::{Request, Transport, Upstream};
@@ -29,7 +30,7 @@ use super::response::{Failure, Response};
 use super::rule::{Backend, Rule};
 use super::throttle::Admission;
 use super::variables::Scope;
-use super::{Worker, compression, headers, mirror, rewrite};
+use super::{Worker, compression, headers, hold, mirror, rewrite};
 
 const MAX_ATTEMPTS: usize = 3;
 /// A deleted pod can exit before the table without it arrives. Requests wait for that table until this long after the
@@ -37,13 +38,13 @@ const MAX_ATTEMPTS: usize = 3;
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// HTTP/2 backends have no default limit, because a gRPC stream is one body.
 const DEFAULT_BODY_BYTES: u64 = 100 << 20;
-/// The limit of a response that the proxy reads for itself.
-const MAX_FETCHED_BYTES: usize = 256 << 10;
+/// The limit of a response of a mirror or an authentication service.
+pub(super) const MAX_FETCHED_BYTES: usize = 256 << 10;
 const NODE_LOST: &str = "the endpoint's node does not respond";
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Sent = Result<(http::Response<Incoming>, Upstream), Failure>;
+pub(super) type Sent = Result<(http::Response<Incoming>, Upstream), Failure>;
 
 /// Where a request goes.
 #[derive(Clone, Copy)]
@@ -72,12 +73,19 @@ pub(super) async fn forward(
     let request = build(rule, backend, exchange, head, body)?;
     let worker = Arc::clone(&exchange.connection.worker);
     let destination = Destination { worker: &worker, rule, backend, preference };
-    let result = match &route.retry {
+    let asset = Asset::of(&worker, backend, &request);
+    let mut result = match &route.retry {
         Some(retry) => Box::pin(destination.retry(retry, request, &mut deadline, &mut exchange.endpoint)).await,
         None => until(&mut deadline, pin!(destination.send(request, &mut exchange.endpoint))).await,
     };
     if !route.mirrors.is_empty() && upgrade.is_none() {
         mirror::send_copies(rule, exchange, head, &deadline);
+    }
+    if let Some(asset) = asset
+        && let Some(mut copy) = Box::pin(asset.complete(destination, exchange, &mut result)).await
+    {
+        backend.response_headers.apply(copy.headers_mut());
+        return Ok(copy);
     }
     let (mut response, upstream) = result.map_err(|failure| deadline.upload_failure().unwrap_or(failure))?;
     deadline.record_progress();
@@ -152,26 +160,38 @@ pub(super) fn build(
 
 impl Destination<'_> {
     /// A request is repeated if it was not sent, or if it is idempotent, has no body and got no response.
-    async fn send(self, mut request: Request, endpoint: &mut Option<SocketAddr>) -> Sent {
+    pub(super) async fn send(self, mut request: Request, endpoint: &mut Option<SocketAddr>) -> Sent {
         let Self { worker, rule, backend, preference } = self;
         let connector = backend.tls.as_ref().map(|key| worker.router().connector(key)).transpose()?;
         let transport = Transport { protocol: backend.protocol, connector };
         // After a retry, the previous endpoint is among the failed ones.
         let mut failed = Vec::from_iter(*endpoint);
-        let mut cause = String::new();
-        for attempt in 1.. {
+        let mut cause;
+        let mut attempts = 0;
+        loop {
+            if !matches!(preference, Preference::Only(_)) && hold::is_active(worker, backend) {
+                Box::pin(hold::wait(worker, backend)).await?;
+                attempts = 0;
+            }
             let address = *endpoint.insert(next_endpoint(worker, backend, preference, &failed)?);
             // The other idle connections may be as dead as the one that failed.
             let connected = match failed.is_empty().then(|| worker.pool.take(address, &transport)).flatten() {
                 Some(upstream) => Ok(upstream),
                 None => tokio::select! {
                     biased;
-                    opened = Box::pin(worker.pool.connect(address, &transport, rule.route.limits.connect)) => opened,
+                    opened = Box::pin(worker.pool.connect(address, &transport, rule.route.limits.connect)) => {
+                        opened.inspect(|_| hold::record_connection(worker, backend))
+                    }
                     () = node_lost(worker, backend, address) => Err(io::Error::other(NODE_LOST)),
                 },
             };
             match connected {
-                Err(error) => cause = format!("cannot connect: {}", corten_http::describe(&error)),
+                Err(error) => {
+                    cause = format!("cannot connect: {}", corten_http::describe(&error));
+                    if Box::pin(hold::pause_for_port(worker, backend)).await {
+                        continue;
+                    }
+                }
                 Ok(mut upstream) => {
                     let is_safe = request.method().is_idempotent() && request.body().is_end_stream();
                     let copy = is_safe.then(|| with_body(&request, RequestBody::Empty));
@@ -190,7 +210,8 @@ impl Destination<'_> {
                 }
             }
             failed.push(address);
-            if !may_retry(worker, backend, attempt, address).await {
+            attempts += 1;
+            if !may_retry(worker, backend, attempts, address).await {
                 break;
             }
         }
@@ -220,12 +241,17 @@ impl Destination<'_> {
     }
 
     /// Sends a request of the proxy's own, and reads the whole response.
-    pub(super) async fn fetch(self, request: Request, limit: Duration) -> Result<http::Response<Bytes>, String> {
+    pub(super) async fn fetch(
+        self,
+        request: Request,
+        limit: Duration,
+        max_bytes: usize,
+    ) -> Result<http::Response<Bytes>, String> {
         let fetch = async {
             let sent = self.send(request, &mut None).await;
             let (response, upstream) = sent.map_err(|it| it.cause.unwrap_or(it.message.into_owned()))?;
             let (head, body) = response.into_parts();
-            let body = Limited::new(body, MAX_FETCHED_BYTES).collect().await.map_err(|error| error.to_string())?;
+            let body = Limited::new(body, max_bytes).collect().await.map_err(|error| error.to_string())?;
             self.worker.pool.release(upstream);
             Ok(http::Response::from_parts(head, body.to_bytes()))
         };
@@ -249,7 +275,8 @@ pub(super) fn next_endpoint(
     found.ok_or(Failure::new(503, "the Service has no ready endpoint"))
 }
 
-/// Returns whether another attempt follows one that failed. There is an extra one if the endpoint leaves the table.
+/// Returns whether another attempt follows one that failed. There is an extra one if the endpoint leaves the table, or
+/// if a hold begins.
 pub(super) async fn may_retry(worker: &Worker, backend: &Backend, attempt: usize, address: SocketAddr) -> bool {
     attempt < MAX_ATTEMPTS || (attempt == MAX_ATTEMPTS && Box::pin(await_removal(worker, backend, address)).await)
 }
@@ -258,7 +285,7 @@ async fn await_removal(worker: &Worker, backend: &Backend, address: SocketAddr) 
     let (Some(service), Some(since)) = (&backend.service, worker.pool.unreachable_since(address)) else { return false };
     loop {
         let changed = worker.pool.changed();
-        if !worker.router().endpoints(service).contains(&address) {
+        if !worker.router().endpoints(service).contains(&address) || hold::is_active(worker, backend) {
             return true;
         }
         if tokio::time::timeout_at(since + REMOVAL_TIMEOUT, changed).await.is_err() {
@@ -280,7 +307,7 @@ async fn node_lost(worker: &Worker, backend: &Backend, address: SocketAddr) {
     }
 }
 
-fn with_body(request: &Request, body: RequestBody) -> Request {
+pub(super) fn with_body(request: &Request, body: RequestBody) -> Request {
     let mut copy = Request::new(body);
     (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
     *copy.headers_mut() = request.headers().clone();

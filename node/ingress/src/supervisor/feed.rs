@@ -2,13 +2,14 @@
 
 use corten_admin_api::routes::INGRESS;
 use corten_client::{Client, Feed, FeedError};
-use corten_routes::{FEED_VERSION, Table, Update, version_1};
+use corten_routes::{FEED_VERSIONS, Table, Update};
 use tokio::sync::watch;
 
 /// Publishes each version of the table. The last one stays while the API server is unreachable.
 pub(super) async fn follow(client: &Client, tables: &watch::Sender<Option<Table>>) {
-    let [current, earlier] = [FEED_VERSION, version_1::FEED_VERSION].map(|version| format!("{INGRESS}/{version}"));
-    let (mut feed, mut has_warned) = (Feed::<Update>::new(client.clone(), &[&current, &earlier]), false);
+    let paths = FEED_VERSIONS.map(|version| format!("{INGRESS}/{}", version.path));
+    let (mut feed, mut has_warned) =
+        (Feed::<Update>::new(client.clone(), &paths.each_ref().map(String::as_str)), false);
     loop {
         match feed.next().await {
             Ok(update) => {

@@ -7,3 +7,4 @@ mod balancers;
 mod fixture;
 mod options;
 mod traffic;
+mod updates;

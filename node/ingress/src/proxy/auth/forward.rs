@@ -107,7 +107,7 @@ async fn ask_own_host(
     let (rule, backend) = found.ok_or_else(|| unusable(&head.uri))?;
     let request = upstream::build(rule, backend, exchange, &mut head, RequestBody::Empty).map_err(|it| it.message)?;
     let destination = Destination { worker: &exchange.connection.worker, rule, backend, preference: Preference::Any };
-    destination.fetch(request, TIMEOUT).await
+    destination.fetch(request, TIMEOUT, upstream::MAX_FETCHED_BYTES).await
 }
 
 fn copy(name: &HeaderName, from: &HeaderMap, to: &mut HeaderMap) {

@@ -15,6 +15,7 @@ mod sign_in;
 mod smoke;
 mod socket_io;
 mod tutorial;
+mod updates;
 mod wildcards;
 
 use std::time::Duration;
