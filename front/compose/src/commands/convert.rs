@@ -41,7 +41,7 @@ enum Format {
 }
 
 pub(super) fn manifests(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
-    let project = invocation.load(&arguments.services)?.prepare()?;
+    let project = invocation.load(&arguments.services)?.prepare()?.with_release_commands(true)?;
     let manifests = translate(
         &project,
         &Target {

@@ -117,9 +117,6 @@ pub(super) async fn stored(
     connection: &Connection,
     invocation: &Invocation<'_>,
 ) -> anyhow::Result<ExitCode> {
-    let definition = application.definition()?;
-    let name = &words[0];
-    ensure!(definition.images.contains_key(name), "{name} is not a service of the current release");
     // The variables of this machine are not those of a stored release.
     let variables = pairs(&invocation.environment.variables, "--env", &container.env)?;
     let env = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();

@@ -141,12 +141,14 @@ pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
             Command::Releases(format) => Box::pin(status::releases(format.output, cluster)).await?,
             Command::Logs(arguments) => Box::pin(logs::run(arguments, cluster)).await?,
             Command::Exec(arguments) => {
-                let arguments = arguments.with_words(app.with_service(arguments.words())?);
+                let services = app.objects.iter().filter(|object| object.is_workload()).map(pods::service);
+                let arguments = arguments.with_words(app.with_service(arguments.words(), services)?);
                 return Box::pin(exec::run(&arguments, cluster)).await;
             }
             Command::Run(container) => {
-                let words = app.with_service(container.words())?;
-                let application = Application::read(cluster).await?.unwrap_or_else(Application::new);
+                let application = app.application().await?;
+                let words =
+                    app.with_service(container.words(), application.definition()?.images.keys().map(String::as_str))?;
                 return Box::pin(super::run::stored(
                     container,
                     words,
@@ -220,15 +222,14 @@ impl App {
         }
     }
 
-    /// Puts the default service before a command, unless that starts with the name of a service.
-    fn with_service(&self, words: &[String]) -> anyhow::Result<Vec<String>> {
-        // A Job that was rolled back is not among the objects, but its name is.
-        let is_service = |object: &Object| match object.label(names::SERVICE) {
-            "" => false,
-            id => id == self.cluster.scope.name(&words[0]) && !words[0].contains(['/', ' ']),
-        };
-        let default = if self.objects.iter().any(is_service) { None } else { Some(self.default_service()?.to_owned()) };
-        Ok(default.into_iter().chain(words.iter().cloned()).collect())
+    /// Puts the default service before a command, unless that starts with one of the `services`.
+    fn with_service<'a>(
+        &self,
+        words: &[String],
+        mut services: impl Iterator<Item = &'a str>,
+    ) -> anyhow::Result<Vec<String>> {
+        let default = if services.any(|service| service == words[0]) { None } else { Some(self.default_service()?) };
+        Ok(default.map(str::to_owned).into_iter().chain(words.iter().cloned()).collect())
     }
 
     /// Edits the settings under the lock, and rolls the result out as a release, which the history calls `summary`.

@@ -68,7 +68,8 @@ impl<'a> Rollout<'a> {
             let network = concurrently(workload.network.iter().map(|object| self.replace(object)));
             tokio::try_join!(cluster.apply(&object), network)?.0
         } else {
-            self.apply_network(workload, hold, &deferred).await?;
+            let network = workload.network.iter().filter(|object| !deferred.contains(object));
+            self.apply_network(&workload.id, network, hold).await?;
             cluster.apply(&object).await?
         };
         let is_restart =
@@ -109,10 +110,10 @@ impl<'a> Rollout<'a> {
     }
 
     /// Applies a service's network objects. With `hold`, nodes then keep its new connections for its next pods.
-    async fn apply_network(&self, workload: &Workload, hold: bool, deferred: &[Object]) -> anyhow::Result<()> {
-        let current = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, &workload.id));
-        let replaced = current.filter(|pod| pods::is_running(pod)).map(Object::name).collect::<Vec<_>>().join(",");
-        for object in workload.network.iter().filter(|object| !deferred.contains(object)) {
+    async fn apply_network(&self, id: &str, objects: impl Iterator<Item = &Object>, hold: bool) -> anyhow::Result<()> {
+        let current = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, id));
+        let replaced = current.filter(|pod| !pods::has_ended(pod)).map(Object::name).collect::<Vec<_>>().join(",");
+        for object in objects {
             let mut object = object.clone();
             if hold && object.kind() == Kind::Service {
                 object = object.annotated(REPLACED_PODS_ANNOTATION, &replaced)?;
@@ -140,14 +141,14 @@ impl<'a> Rollout<'a> {
         let mut restored = Vec::new();
         for (service, applied) in self.applied.iter().filter(|(_, applied)| !applied.is_done) {
             let Some(deployment) = applied.previous.first() else { continue };
-            for old in &applied.previous {
-                let mut object = live::portable(old)?;
-                // The failed version may have the volumes that the old one lacks.
-                if old.kind() == Kind::Deployment && applied.object.recreates() {
-                    object = object.edited(|json| json["spec"]["strategy"] = json!({"type": "Recreate"}))?;
-                }
-                self.replace(&object).await?;
+            let mut object = live::portable(deployment)?;
+            // The failed version may have the volumes that the old one lacks.
+            if applied.object.recreates() {
+                object = object.edited(|json| json["spec"]["strategy"] = json!({"type": "Recreate"}))?;
             }
+            let network = live::all_portable(&applied.previous[1..])?;
+            self.apply_network(deployment.name(), network.iter(), object.recreates()).await?;
+            self.replace(&object).await?;
             eprintln!("{service}: rolling back to the previous version");
             restored.push((deployment.name().to_owned(), revision(deployment).to_owned()));
         }
