@@ -27,6 +27,8 @@ pub(crate) const IMAGE_SETTINGS: &str = "compose.corten.dev/image-settings";
 pub(crate) const APPLICATION: &str = "compose.corten.dev/application";
 /// Annotation of a Job that is not part of the current release, and stays only for its log.
 pub(crate) const ROLLED_BACK: &str = "compose.corten.dev/rolled-back";
+/// The volume of a pod that names the Secret with its variables.
+pub(crate) const VARIABLES_VOLUME: &str = "corten-variables";
 /// Prefix of the variables that hold words of a container's commands.
 pub(crate) const HIDDEN_WORD: &str = "CORTEN_WORD_";
 /// The directory of a namespace's repositories that has the copies of other registries' images.

@@ -27,7 +27,11 @@ pub(super) struct Arguments {
 
 pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> anyhow::Result<()> {
     let selector = format!("{},{}", names::PROJECT, names::SERVICE);
-    let objects = visible(invocation, &[Kind::Deployment, Kind::Job, Kind::Pod].map(|kind| (kind, &*selector))).await?;
+    let (objects, only) =
+        visible(invocation, &[Kind::Deployment, Kind::Job, Kind::Pod].map(|kind| (kind, &*selector))).await?;
+    if let Some(namespace) = only {
+        eprintln!("warning: only the namespace {namespace} is listed, because you may not list all");
+    }
     let mut projects = BTreeMap::<(&str, &str), BTreeMap<&str, usize>>::new();
     for object in objects.iter().filter(|object| !object.is_terminating()) {
         let key = (object.label(names::PROJECT), object.namespace());
@@ -61,7 +65,11 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
 }
 
 /// Lists the objects of these kinds and label selectors in the namespace of `-n`, or else in all that the user may read.
-pub(super) async fn visible(invocation: &Invocation<'_>, selections: &[(Kind, &str)]) -> anyhow::Result<Vec<Object>> {
+/// Returns the only namespace too if that is all.
+pub(super) async fn visible(
+    invocation: &Invocation<'_>,
+    selections: &[(Kind, &str)],
+) -> anyhow::Result<(Vec<Object>, Option<String>)> {
     let api = invocation.host.connect().await?.api;
     let namespace = invocation.options.namespace.as_deref();
     let own = crate::load::project_name(invocation.options, &invocation.environment);
@@ -73,11 +81,10 @@ pub(super) async fn visible(invocation: &Invocation<'_>, selections: &[(Kind, &s
         anyhow::Ok(concurrently(selections.iter().map(list)).await?.concat())
     };
     let error = match search(namespace).await {
-        Ok(objects) => return Ok(objects),
+        Ok(objects) => return Ok((objects, None)),
         Err(error) => error,
     };
     // The user may be confined to a namespace.
     let objects = search(Some(&cluster.namespace)).await.map_err(|_| error)?;
-    eprintln!("warning: only the namespace {} is listed, because you may not list all", cluster.namespace);
-    Ok(objects)
+    Ok((objects, Some(cluster.namespace.clone())))
 }

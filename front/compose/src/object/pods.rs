@@ -148,15 +148,12 @@ pub(crate) fn claims(pod: &Object) -> impl Iterator<Item = &str> {
     volumes(pod).filter_map(|volume| Some(&*volume.persistent_volume_claim.as_ref()?.claim_name))
 }
 
-/// Returns the Secrets and ConfigMaps that a pod or workload mounts, or takes variables from.
+/// Returns the Secrets and ConfigMaps that a pod or workload has as volumes, which include that of its variables.
 pub(crate) fn files(pod: &Object) -> impl Iterator<Item = (Kind, &str)> {
-    let mounted = volumes(pod).filter_map(|volume| match &volume.secret {
+    volumes(pod).filter_map(|volume| match &volume.secret {
         Some(secret) => Some((Kind::Secret, secret.secret_name.as_deref()?)),
         None => Some((Kind::ConfigMap, &*volume.config_map.as_ref()?.name)),
-    });
-    // All of its variables are in one Secret.
-    let variables = pod.container().env.iter().flatten().find_map(secret_key);
-    mounted.chain(variables.map(|selector| (Kind::Secret, &*selector.name)))
+    })
 }
 
 /// Returns the variables of a pod or workload. `secrets` has the values that it refers to.

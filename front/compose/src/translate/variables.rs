@@ -16,19 +16,26 @@ const SECRET_WORDS: [&str; 4] = ["PASS", "SECRET", "KEY", "TOKEN"];
 impl Translator<'_> {
     /// Moves a container's variables, and the words of its commands that have the value of one, to a Secret. That is
     /// named after its content, so a change rolls out and old pods keep theirs.
-    pub(super) fn hide_variables(&mut self, service: &Service<'_>, container: &mut Value) -> anyhow::Result<()> {
-        let Some(salt) = &self.target.salt else { return Ok(()) };
+    ///
+    /// Returns a volume with it, which the pod must have but not mount: `prune`, also that of release 0.2.0, keeps the
+    /// Secrets that are volumes.
+    pub(super) fn hide_variables(
+        &mut self,
+        service: &Service<'_>,
+        container: &mut Value,
+    ) -> anyhow::Result<Option<Value>> {
+        let Some(salt) = &self.target.salt else { return Ok(None) };
         let mut hidden = service.node.pairs("environment");
         hidden.retain(|name, value| !value.is_empty() && !PUBLIC_PREFIXES.iter().any(|it| name.starts_with(it)));
         let words = self.hide_words(service, container);
         let added = Vec::from_iter(words.keys().map(|name| json!({"name": name})));
         hidden.extend(words);
         if hidden.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let name = format!("{}-env-{}", service.id, names::hash(json!([salt, hidden]).to_string().as_bytes()));
         let mut data = Map::new();
-        let Some(variables) = container["env"].as_array_mut() else { return Ok(()) };
+        let Some(variables) = container["env"].as_array_mut() else { return Ok(None) };
         variables.extend(added);
         for variable in variables {
             let Some((variable_name, value)) = hidden.get_key_value(crate::json::text(&variable["name"])) else {
@@ -43,7 +50,7 @@ impl Translator<'_> {
         }
         let secret = self.object(Kind::Secret, &name, None, Variables::new(), json!({"data": data}));
         self.manifests.shared.push(Object::new(secret)?);
-        Ok(())
+        Ok(Some(json!({"name": names::VARIABLES_VOLUME, "secret": {"secretName": name}})))
     }
 
     /// Replaces the words that were interpolated with references to new variables, and returns these.
@@ -116,6 +123,7 @@ mod tests {
         expect_test::expect![[r#"{"CORTEN_WORD_1": "--password=hunter2", "CORTEN_WORD_2": "ping -a hunter2", "EMPTY": "", "URL": "db://u:hunter2$(x)@db", "VIRTUAL_HOST": "a.test", "a.b/c": "hunter2"}"#]]
             .assert_eq(&format!("{:?}", pods::variables(workload, &manifests.shared)));
         assert!(manifests.warnings[0].ends_with("can read the value of API_KEY here"), "{:?}", manifests.warnings);
+        assert!(pods::files(workload).any(|(_, name)| name.starts_with("a-env-")));
         assert_ne!(convert("two").workloads[0].revision, manifests.workloads[0].revision);
     }
 }

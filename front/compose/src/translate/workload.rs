@@ -132,7 +132,7 @@ impl Translator<'_> {
         if !is_job {
             self.add_probes(service, health.as_ref(), &ports, &mut container);
         }
-        self.hide_variables(service, &mut container)?;
+        let variables = self.hide_variables(service, &mut container)?;
         container["ports"] = json!(ports.container);
         container["volumeMounts"] = json!(mounts.mounts);
 
@@ -141,7 +141,7 @@ impl Translator<'_> {
         spec["terminationGracePeriodSeconds"] =
             json!(node.seconds("stop_grace_period").unwrap_or(DEFAULT_GRACE_SECONDS) + drain);
         spec["containers"] = json!([container]);
-        spec["volumes"] = json!(mounts.volumes);
+        spec["volumes"] = mounts.volumes.iter().cloned().chain(variables).collect();
         let mut metadata = self.pod_metadata(service);
         metadata["annotations"][names::IMAGE_VOLUMES] =
             json!((!mounts.image_volumes.is_empty()).then(|| json!(mounts.image_volumes).to_string()));

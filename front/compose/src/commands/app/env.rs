@@ -118,7 +118,8 @@ async fn set(variables: Variables, scope: &Scope, app: &App) -> anyhow::Result<(
             for own in application.settings.service_variables.values_mut() {
                 own.retain(|name, _| !variables.contains_key(name));
             }
-            application.settings.variables.extend(variables);
+            application.settings.variables.extend(variables.clone());
+            note_omitted_services(application, &variables);
             return Ok(());
         };
         let is_known = application.definition.as_ref().is_none_or(|it| it.images.contains_key(service));
@@ -142,6 +143,22 @@ fn unset(application: &mut Application, service: Option<&str>, name: &str) -> an
         "{name} is not a stored variable: `corten app env list` shows them; edit others in the Compose file"
     );
     Ok(())
+}
+
+/// Names the built services that do not get a variable which the files do not mention.
+fn note_omitted_services(application: &Application, variables: &Variables) {
+    let Ok(project) = application.restore(&[], None) else { return };
+    let unmentioned = || variables.keys().filter(|name| project.uses.iter().all(|(used, _)| used != *name));
+    for (service, node) in project.services().filter(|(_, node)| node.get("build").is_some()) {
+        let values = node.pairs("environment");
+        let missing = Vec::from_iter(unmentioned().filter(|name| !values.contains_key(*name)).map(String::as_str));
+        if !missing.is_empty() {
+            eprintln!(
+                "note: {service} may be a database, so it gets {} only with --service {service}",
+                missing.join(", ")
+            );
+        }
+    }
 }
 
 /// Says where a variable keeps its present value until the files are deployed.

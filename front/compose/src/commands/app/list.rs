@@ -24,7 +24,7 @@ struct Row<'a> {
 pub(super) async fn run(output: Output, invocation: &Invocation<'_>) -> anyhow::Result<()> {
     let services = format!("{},{}", names::PROJECT, names::SERVICE);
     let kinds = Kind::WORKLOADS.into_iter().chain([Kind::Ingress, Kind::Pod]).map(|kind| (kind, services.as_str()));
-    let objects =
+    let (objects, _) =
         ls::visible(invocation, &Vec::from_iter(kinds.chain([(Kind::ConfigMap, names::APPLICATION)]))).await?;
     let mut projects = BTreeMap::<(&str, &str), Vec<&Object>>::new();
     for object in objects.iter().filter(|object| !object.is_terminating() && object.label(names::ONE_OFF).is_empty()) {

@@ -116,6 +116,16 @@ fn a_variable_reaches_interpolation_and_the_services_with_the_code() {
 }
 
 #[test]
+fn a_variable_passes_a_proxy_but_leaves_a_database_alone() {
+    let file = "services: {api: {build: api}, db: {build: db, volumes: ['data:/data']}, proxy: {build: proxy}}
+volumes: {data: {}}";
+    let mut application = Application::new();
+    application.settings.variables.insert("A".to_owned(), "1".to_owned());
+    let manifests = deploy(&mut application, &[("compose.yaml", file)], "--host proxy=a.test").unwrap();
+    assert_eq!(variables(&manifests), "api(A=1) db() proxy(A=1)");
+}
+
+#[test]
 fn a_variable_stays_until_it_is_unset() {
     let file = ("compose.yaml", "services: {web: {image: i, env_file: [a.env, b.env], x-corten-ingress: a.test}}");
     let mut application = Application::new();

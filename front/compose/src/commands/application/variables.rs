@@ -37,8 +37,11 @@ impl Settings {
         let is_built = |name: &str| project.defined[name].get("build").is_some();
         let public = || project.defined.keys().filter(|other| self.is_public(project, other));
         let files = project.defined[name].items("env_file").iter().filter_map(|file| file.text("path"));
+        // A database with a few files of the project is built too, and should not restart for the application's variables.
+        let mut mounts = project.defined[name].items("volumes").iter();
+        let has_data = mounts.any(|mount| mount.text("type") == Some("volume") && mount.get("source").is_some());
         public().any(|other| project.shares_code(name, other))
-            || (is_built(name) && !public().any(|other| is_built(other)))
+            || (is_built(name) && !(has_data && public().any(|other| is_built(other))))
             || files.map(|path| project.relative(path)).any(|path| path == ".env")
     }
 }

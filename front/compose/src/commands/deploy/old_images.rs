@@ -43,7 +43,7 @@ pub(super) async fn prune(plan: &Plan) -> anyhow::Result<()> {
     let (releases, catalog) = tokio::try_join!(release::objects_in_namespace(cluster), catalog)?;
     let kept: BTreeSet<&str> = releases.iter().flat_map(images).collect();
     let release = async |repository: &&str| match repository.starts_with(&directory) {
-        true => untag(cluster, repository, DEFAULT_TAG).await,
+        true => delete(cluster, repository, DEFAULT_TAG).await,
         false => request(cluster, "replacedIn", repository, &kept).await.map(drop),
     };
     concurrently(built.iter().map(release)).await?;
@@ -56,7 +56,7 @@ fn images(workload: &Object) -> impl Iterator<Item = &str> {
     copies.chain([pods::image(workload)])
 }
 
-/// Returns the repositories and tags that the stored releases of an application have built or copied to.
+/// Returns the names by digest and the tags of the images that the stored releases of an application have built or copied.
 pub(in crate::commands) async fn built_by(
     cluster: &Cluster,
     application: &Application,
@@ -78,9 +78,9 @@ pub(in crate::commands) async fn built_by(
             }
         }
     }
-    let named = found.iter().map(|(reference, tag)| (names::repository(reference).to_owned(), (*tag).to_owned()));
     // The record could name any repository.
-    Ok(named.filter(|(repository, _)| repository.starts_with(&format!("{}/", cluster.namespace))).collect())
+    found.retain(|(reference, _)| names::repository(reference).starts_with(&format!("{}/", cluster.namespace)));
+    Ok(found.into_iter().map(|(reference, tag)| (reference, tag.to_owned())).collect())
 }
 
 /// Deletes the images of a project that has been removed, except those that another project runs or can return to.
@@ -91,25 +91,37 @@ pub(in crate::commands) async fn free(cluster: &Cluster, built: &BTreeSet<(Strin
     }
     let kept: BTreeSet<&str> = others.iter().flat_map(images).collect();
     let is_shared = |repository: &str| kept.iter().any(|image| names::repository(image) == repository);
-    for (repository, tag) in built.iter().filter(|(repository, _)| !is_shared(repository)) {
-        untag(cluster, repository, tag).await?;
+    for (reference, tag) in built.iter().filter(|(reference, _)| !is_shared(names::repository(reference))) {
+        let repository = names::repository(reference);
+        delete(cluster, repository, tag).await?;
+        // Pruning would keep it for a project that has built the same image into a repository of its own.
+        if let Some((_, digest)) = reference.split_once('@')
+            && kept.iter().any(|image| image.ends_with(digest))
+        {
+            delete(cluster, repository, digest).await?;
+        }
     }
     let mut wait = Wait::new(RELEASE_TIMEOUT, Duration::from_millis(100));
-    for repository in BTreeSet::from_iter(built.iter().map(|(repository, _)| repository)) {
-        if is_shared(repository) {
-            eprintln!("images {repository}: kept for another project");
-            continue;
-        }
-        while request(cluster, "prefix", repository, &kept).await? > 0 && wait.pause().await {}
-        let is_used = request(cluster, "prefix", repository, &kept).await? > 0;
-        eprintln!("images {repository}: {}", if is_used { "kept for a workload that names them" } else { "removed" });
+    for repository in BTreeSet::from_iter(built.iter().map(|(reference, _)| names::repository(reference))) {
+        let outcome = loop {
+            if is_shared(repository) {
+                break "kept for another project";
+            }
+            if request(cluster, "prefix", repository, &kept).await? == 0 {
+                break "removed";
+            }
+            if !wait.pause().await {
+                break "kept for a workload that names them";
+            }
+        };
+        eprintln!("images {repository}: {outcome}");
     }
     Ok(())
 }
 
-/// Leaves an image to the workloads that name it.
-async fn untag(cluster: &Cluster, repository: &str, tag: &str) -> anyhow::Result<()> {
-    let request = http::Request::delete(format!("/v2/{repository}/manifests/{tag}")).body(Vec::new())?;
+/// Deletes a tag, which leaves its image to the workloads that name it, or the manifest with a digest.
+async fn delete(cluster: &Cluster, repository: &str, version: &str) -> anyhow::Result<()> {
+    let request = http::Request::delete(format!("/v2/{repository}/manifests/{version}")).body(Vec::new())?;
     match cluster.api.bytes(request).await {
         Err(error) if error.code() != Some(404) => Err(error.into()),
         _ => Ok(()),

@@ -179,7 +179,7 @@ fn differences(old: &Value, new: &Value) -> BTreeSet<String> {
                 [old, new].into_iter().filter_map(Value::as_object).flat_map(|map| map.keys()).collect();
             keys.into_iter().for_each(|key| visit(&old[key], &new[key], &child(key), found));
         } else if all().next().is_some() && all().all(|item| item["name"].is_string()) {
-            for name in all().map(|item| text(&item["name"])) {
+            for name in all().map(|item| text(&item["name"])).filter(|name| *name != names::VARIABLES_VOLUME) {
                 let [old, new] = [old, new].map(|list| items(list).iter().find(|item| item["name"] == name));
                 if path.ends_with(".env") {
                     found.extend((old != new).then(|| child(name)));
