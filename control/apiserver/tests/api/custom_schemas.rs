@@ -182,6 +182,13 @@ async fn objects_are_pruned_defaulted_and_validated_as_upstream_does() {
 }
 
 #[tokio::test]
+async fn a_new_definition_has_a_list_of_conditions_for_kubectl_wait() {
+    let api = Api::new().await;
+    let (code, created) = api.post(DEFINITIONS, &definition(&json!({"name": "new"}))).await;
+    assert_eq!((code, &created["status"]["conditions"]), (201, &json!([])));
+}
+
+#[tokio::test]
 async fn a_conflicting_name_is_accepted_once_it_is_free() {
     let api = Api::new().await;
     let named = |plural: &str, kind: &str| {

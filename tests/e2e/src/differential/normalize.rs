@@ -50,6 +50,12 @@ fn normalize_field(key: &str, value: &mut Value) {
         ("causes" | "conditions", Value::Array(items)) => {
             items.sort_by_key(|item| ["type", "field", "message"].map(|field| item[field].to_string()));
         }
+        // Upstream gives a new CustomResourceDefinition null, and Corten an empty list.
+        ("status", Value::Object(status)) if status.contains_key("acceptedNames") => {
+            if let Some(conditions @ Value::Null) = status.get_mut("conditions") {
+                *conditions = Value::Array(Vec::new());
+            }
+        }
         ("cells", Value::Array(cells)) => {
             for cell in cells.iter_mut().filter(|cell| cell.as_str().is_some_and(|text| AGE.is_match(text))) {
                 *cell = "<age>".into();

@@ -171,8 +171,14 @@ pub(super) fn spec(spec: &mut Value) -> Result<(), String> {
     canonicalize("spec", Struct(SPEC), spec)
 }
 
+/// Canonicalizes a status. Fails if a field has the wrong type.
 pub(super) fn status(status: &mut Value) -> Result<(), String> {
-    canonicalize("status", Struct(STATUS), status)
+    canonicalize("status", Struct(STATUS), status)?;
+    // Upstream serves null until the first condition is set, and `kubectl wait` fails if it sees that.
+    if status["conditions"].is_null() {
+        status["conditions"] = json!([]);
+    }
+    Ok(())
 }
 
 /// Rewrites the value of the field `name`. Null becomes the type's zero value.
