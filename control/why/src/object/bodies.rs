@@ -13,6 +13,7 @@ use serde_json::Result;
 use super::LabelMap;
 use super::kinds::{
     Binding, Body, Ingress, Node, Parts, PodMetrics, Role, RouteSpec, RouteStatus, Service, VolumeSnapshotStatus,
+    proxy_annotation,
 };
 use super::workloads::Workload;
 use crate::optional::OrEmpty;
@@ -82,10 +83,13 @@ pub(super) fn decode(kind: (&str, &str), json: &Json<'_>, is_targeted: bool) -> 
         ("networking.k8s.io", "Ingress") => {
             let networking::v1::Ingress { metadata, spec, status } = Typed::from_json(whole)?;
             length += if is_targeted { json.annotations.len() } else { 0 };
+            let annotations = metadata.annotations.unwrap_or_default();
+            let is_set = |name| proxy_annotation(&annotations, name).is_some_and(|value| !value.trim().is_empty());
             Box::new(Ingress {
                 spec: spec.unwrap_or_default(),
                 has_address: status.and_then(|status| status.load_balancer?.ingress).is_some_and(|all| !all.is_empty()),
-                annotations: metadata.annotations.filter(|_| is_targeted).unwrap_or_default(),
+                only_redirects: is_set("permanent-redirect") || is_set("temporal-redirect"),
+                annotations: if is_targeted { annotations } else { LabelMap::new() },
             })
         }
         ("networking.k8s.io", "NetworkPolicy") => {

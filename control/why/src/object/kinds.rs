@@ -125,11 +125,23 @@ pub(crate) struct Ingress {
     pub(crate) spec: IngressSpec,
     /// Whether a controller has published an address.
     pub(crate) has_address: bool,
+    /// Whether an annotation redirects every request, so that the backends are never used.
+    pub(crate) only_redirects: bool,
     /// They are kept only for the checks of a named object.
     pub(crate) annotations: LabelMap,
 }
 
+/// Returns an annotation that the ingress proxy reads, by its name without the prefix.
+pub(super) fn proxy_annotation<'a>(annotations: &'a LabelMap, name: &str) -> Option<&'a str> {
+    let mut prefixes = ["ingress.corten.dev", "nginx.ingress.kubernetes.io"].into_iter();
+    prefixes.find_map(|prefix| annotations.get(&format!("{prefix}/{name}")).map(String::as_str))
+}
+
 impl Ingress {
+    pub(crate) fn annotation(&self, name: &str) -> Option<&str> {
+        proxy_annotation(&self.annotations, name)
+    }
+
     pub(crate) fn paths(&self) -> impl Iterator<Item = &HTTPIngressPath> {
         self.spec.rules.or_empty().iter().flat_map(|rule| &rule.http.or_empty().paths)
     }

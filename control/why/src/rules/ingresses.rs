@@ -28,7 +28,7 @@ pub(super) fn examine<'a>(cx: &Context<'a>, ingress: &'a Object) -> Diagnosis {
     });
     let default = spec.default_backend.iter().map(|backend| ("the default backend".to_owned(), backend));
     let mut diagnosis = Diagnosis::default();
-    for (route, backend) in routes.chain(default) {
+    for (route, backend) in routes.chain(default).filter(|_| !ingress.as_ingress().only_redirects) {
         let Some(IngressServiceBackend { name, port }) = &backend.service else { continue };
         let ServiceBackendPort { name: port_name, number } = port.or_empty();
         let port = &port_name.clone().map_or(IntOrString::Int(number.unwrap_or(0)), IntOrString::String);

@@ -77,6 +77,20 @@ async fn a_route_needs_no_external_address_or_other_port_of_its_backend() {
 }
 
 #[tokio::test]
+async fn an_ingress_that_only_redirects_needs_no_backend() {
+    for (annotation, expected) in [
+        ("ingress.corten.dev/temporal-redirect: 'https://a.test/'", "Healthy"),
+        ("nginx.ingress.kubernetes.io/permanent-redirect: 'https://a.test/'", "Healthy"),
+        ("nginx.ingress.kubernetes.io/permanent-redirect: ''", "IngressBackendMissing"),
+        ("ingress.corten.dev/ssl-redirect: 'true'", "IngressBackendMissing"),
+    ] {
+        let spec = "spec: {defaultBackend: {service: {name: none, port: {number: 80}}}}";
+        let status = "status: {loadBalancer: {ingress: [{}]}}";
+        check(&[format!("Ingress i {spec}, {status}, metadata: {{annotations: {{{annotation}}}}}")], expected).await;
+    }
+}
+
+#[tokio::test]
 async fn a_restriction_that_is_not_enforced_is_reported() {
     let service = |status: &str| {
         format!(

@@ -25,19 +25,14 @@ pub(super) fn ingress(cx: &Context<'_>, ingress: &Object) -> Vec<Mistake> {
     ingress.as_ingress().paths().filter_map(|rule| path(ingress, rule)).chain(ignored).chain(others).collect()
 }
 
-fn annotation<'a>(ingress: &'a Object, name: &str) -> Option<&'a str> {
-    let mut prefixes = ["ingress.corten.dev", "nginx.ingress.kubernetes.io"].into_iter();
-    prefixes.find_map(|prefix| ingress.as_ingress().annotations.get(&format!("{prefix}/{name}")).map(String::as_str))
-}
-
 fn path(ingress: &Object, rule: &HTTPIngressPath) -> Option<Mistake> {
     let path = rule.path.or_empty();
     let kind = rule.path_type.as_str();
     let report = |summary: String, change: &str| {
         finding(ingress, summary, format!("path: {path}, pathType: {kind}")).next(text::edit_object(ingress, change))
     };
-    let Some(target) = annotation(ingress, "rewrite-target") else {
-        let is_pattern = path.contains(['*', '(']) && annotation(ingress, "use-regex") != Some("true");
+    let Some(target) = ingress.as_ingress().annotation("rewrite-target") else {
+        let is_pattern = path.contains(['*', '(']) && ingress.as_ingress().annotation("use-regex") != Some("true");
         return is_pattern.then(|| {
             let summary = format!("Path {path} is compared literally, because use-regex is not set.");
             Mistake::Possible(report(summary, "Use a plain path of type Prefix, or set that annotation"))
@@ -72,7 +67,7 @@ fn unused_certificate(ingress: &Object) -> Option<Mistake> {
 fn old_prefix(ingress: &Object) -> Option<Mistake> {
     let mut keys = ingress.as_ingress().annotations.keys();
     let key = keys.find(|key| {
-        key.strip_prefix("ingress.kubernetes.io/").is_some_and(|name| annotation(ingress, name).is_none())
+        key.strip_prefix("ingress.kubernetes.io/").is_some_and(|name| ingress.as_ingress().annotation(name).is_none())
     })?;
     let finding = finding(ingress, format!("Annotation {key} has a prefix that the ingress proxy does not read."), key);
     Some(Mistake::Possible(finding.next(text::edit_object(ingress, "Use the prefix ingress.corten.dev"))))
