@@ -10,6 +10,7 @@ pub mod files;
 pub mod images;
 pub mod jobs;
 pub mod members;
+pub mod namespaces;
 pub mod problem;
 pub mod reboots;
 pub mod repositories;

@@ -51,6 +51,8 @@ routes! {
     MEMBERS = "members";
     /// The history of resource usage.
     METRICS = "metrics";
+    /// The namespaces in which the caller may list pods.
+    NAMESPACES = "namespaces";
     /// A stream of the cluster options that workers use.
     NODE_CONFIG = "node-config";
     /// A stream of a node's instructions for upgrades and reboots. POST records its reports.

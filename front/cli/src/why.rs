@@ -4,7 +4,8 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use corten_admin_api::routes::WHY;
+use corten_admin_api::namespaces::OwnNamespaces;
+use corten_admin_api::routes::{NAMESPACES, WHY};
 use corten_client::Connection;
 use corten_why::{Finding, Item, Ref, Report, Severity, State};
 use http::Method;
@@ -23,7 +24,8 @@ const TEXT_WIDTH: usize = 100;
 #[command(after_help = "Exit status: 0 if nothing is wrong, 3 if something is unhealthy, 4 if nothing was found but \
                         something could not be read, 1 if the command failed.")]
 pub(crate) struct Arguments {
-    /// Object to examine, such as deployment/web [default: everything; in all namespaces unless -n is given]
+    /// Object to examine, such as deployment/web [default: everything in all namespaces; for a user who may not list
+    /// all pods, in that of the kubeconfig]
     #[arg(value_name = "KIND/NAME")]
     object: Option<String>,
     /// The name, if it is written as KIND NAME
@@ -42,11 +44,12 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Result<ExitCode> {
-    let namespace = arguments.namespaces.namespace.as_deref();
+    let mut namespace = None;
     let document: serde_json::Value = arguments.cluster.run(machine, async |connection| {
         let object = match (&arguments.object, &arguments.name) {
             (None, _) => {
-                let query = [("namespace", namespace), ("deep", arguments.deep.then_some("true"))];
+                namespace = listed_namespace(&arguments.namespaces, &connection).await;
+                let query = [("namespace", namespace.as_deref()), ("deep", arguments.deep.then_some("true"))];
                 return Ok(connection.json(Method::GET, WHY.path(), &query).await?);
             }
             (Some(kind), Some(name)) => format!("{kind}/{name}"),
@@ -70,10 +73,10 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
         Output::Text => {
             let has_color = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
             let mut printer = Printer { has_color, lines: Vec::new() };
-            printer.report(&report, arguments.object.is_none(), namespace);
+            printer.report(&report, arguments.object.is_none(), namespace.as_deref());
             say!("{}", printer.lines.join("\n").trim_end());
             if arguments.object.is_none() && !arguments.deep && (report.items.is_empty() || namespace.is_some()) {
-                print_deep_summary(arguments, machine, &report);
+                print_deep_summary(arguments, machine, namespace.as_deref(), &report);
             }
         }
     }
@@ -84,9 +87,20 @@ pub(crate) fn run(arguments: &Arguments, machine: &dyn Machine) -> anyhow::Resul
     })
 }
 
+/// Returns the namespace that a list covers, or `None` for the cluster. Without an option, the namespace of the
+/// kubeconfig counts only for a user who cannot see the whole cluster.
+async fn listed_namespace(options: &NamespaceOptions, connection: &Connection) -> Option<String> {
+    if options.namespace.is_some() || options.all_namespaces {
+        return options.namespace.clone();
+    }
+    // An earlier release lacks the route. The report on the cluster then says what it could not read.
+    let own: OwnNamespaces = connection.get(NAMESPACES.path()).await.ok()?;
+    own.items.into_iter().find(|name| name == connection.client.default_namespace())
+}
+
 /// Prints a line for each finding that only `--deep` would add to a list.
-fn print_deep_summary(arguments: &Arguments, machine: &dyn Machine, listed: &Report<String>) {
-    let query = [("namespace", arguments.namespaces.namespace.as_deref()), ("deep", Some("true"))];
+fn print_deep_summary(arguments: &Arguments, machine: &dyn Machine, namespace: Option<&str>, listed: &Report<String>) {
+    let query = [("namespace", namespace), ("deep", Some("true"))];
     let fetch = async |connection: Connection| Ok(connection.json(Method::GET, WHY.path(), &query).await?);
     let Ok(deep): anyhow::Result<Report<String>> = arguments.cluster.run(machine, fetch) else {
         return say!("Logs and settings could not be checked; --deep shows why.");

@@ -6,6 +6,7 @@ pub(crate) mod fan_out;
 pub(crate) mod health;
 pub(crate) mod log_search;
 mod metrics_history;
+mod own_namespaces;
 pub(crate) mod proxy;
 pub(crate) mod sign_in;
 mod subresources;
@@ -142,6 +143,9 @@ impl Handlers {
                     Box::pin(metrics_history::serve(storage, &self.authorizer, &*self.dialer, request, rest)).await
                 }
                 routes::LOGS if rest.is_empty() => log_search::serve(self, request).await,
+                routes::NAMESPACES if rest.is_empty() => {
+                    own_namespaces::serve(self.pipeline.storage(), &self.authorizer, request)
+                }
                 route => self.documents.serve(request, route, rest).await,
             };
         }

@@ -226,3 +226,25 @@ async fn invalid_requests_are_refused_and_keep_the_code() {
         assert_eq!(cluster.tls.request(None, target, headers, body).await.status(), expected, "{target:?} {headers:?}");
     }
 }
+
+#[tokio::test]
+async fn users_learn_only_their_own_namespaces() {
+    let cluster = Cluster::new().await;
+    let rule = json!({"verbs": ["list"], "apiGroups": [""], "resources": ["pods"]});
+    let role = json!({"metadata": {"name": "pods"}, "rules": [rule]});
+    assert_eq!(cluster.api.post(&format!("{RBAC}/clusterroles"), &role).await.0, 201);
+    for (namespace, user) in [("staging", "ann"), ("blog", "bob"), ("shop", "ann")] {
+        assert_eq!(cluster.api.post("/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).await.0, 201);
+        let binding = json!({"metadata": {"name": user}, "subjects": [{"kind": "User", "name": user}],
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "pods"}});
+        assert_eq!(cluster.api.post(&format!("{RBAC}/namespaces/{namespace}/rolebindings"), &binding).await.0, 201);
+    }
+    for (certificate, expected) in [
+        (cluster.certificate("ann"), json!({"all": false, "items": ["shop", "staging"]})),
+        (cluster.certificate("nobody"), json!({"all": false, "items": []})),
+        (cluster.api.pki.admin(), json!({"all": true, "items": []})),
+    ] {
+        let response = cluster.tls.request(Some(&certificate), ("GET", "/corten/v1/namespaces"), &[], "").await;
+        assert_eq!(response.body(), &expected);
+    }
+}

@@ -82,6 +82,8 @@ fn restricted_user(sandbox: &Sandbox) -> Result<()> {
     ensure!(sockets().fail()?.contains("pods/log"));
     kubectl("create rolebinding view --clusterrole=view --serviceaccount=default:dev")?;
     ensure!(sockets().run()?.contains(r#""tcp":[]"#));
+    expect(sandbox, &[&flag], 3, &["[CrashLoop]", "1 object is unhealthy in namespace default."])?;
+    expect(sandbox, &[&flag, "-A"], 4, &["what could be read of the cluster", "with -n"])?;
     Ok(())
 }
 
