@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use clap::Parser;
 use corten_base::Program;
 
-use crate::commands::oci;
+use crate::commands::{compose, oci};
 use crate::{allocator, descriptors};
 
 type Main = fn() -> anyhow::Result<ExitCode>;
 
-const PROGRAMS: [(Program, Main); 9] = [
+const PROGRAMS: [(Program, Main); 10] = [
+    (corten_applications::PROGRAM, compose::run_confined),
     (corten_cri::cni::PLUGIN, || Ok(corten_cri::cni::plugin())),
     (oci::PROGRAM, || oci::run(oci::Arguments::parse())),
     (corten_network::DNS_PROGRAM, || {

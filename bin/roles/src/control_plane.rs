@@ -271,6 +271,7 @@ fn start_features(cx: &Arc<ServerContext>, health: &Arc<Health>, config: &Contro
     let reserve = disk_reserve::for_pushes(cx.started().options.node_settings()?.eviction);
     let registry = corten_cluster_images::start(cx, health, reserve, config.random.clone())?;
     corten_remote_builds::serve(registry)?;
+    corten_applications::serve(cx)?;
     corten_ca_rotation::start(cx, health);
     corten_maintenance::start(cx, health, snapshots);
     corten_options::start(cx, options::COMPONENTS)?;

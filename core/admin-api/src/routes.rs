@@ -19,6 +19,8 @@ macro_rules! routes {
 routes! {
     /// The alerts, silences and targets.
     ALERTS = "alerts";
+    /// POST runs a command of `corten app` as the caller.
+    APPLICATIONS = "applications";
     /// POST runs a remote build. GET describes a built image.
     BUILDS = "builds";
     /// The progress of a rotation of the CA. POST advances it.

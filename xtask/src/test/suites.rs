@@ -174,6 +174,7 @@ pub(super) const SUITES: &[Suite] = &[
         name: "monitoring",
         paths: &[
             "control/alerts",
+            "control/applications",
             "control/health",
             "control/journal",
             "control/why",

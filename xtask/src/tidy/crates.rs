@@ -300,6 +300,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corten-why",
         ],
     ),
+    ("corten-applications", &["corten-admin-api", "corten-api", "corten-apiserver", "corten-pki", "corten-server"]),
     (
         "corten-remote-builds",
         &[

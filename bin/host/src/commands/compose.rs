@@ -22,6 +22,17 @@ pub(super) fn run(command: &Command) -> anyhow::Result<ExitCode> {
     command.run(&ComposeHost { cluster: command.cluster() })
 }
 
+/// Runs the command that a server has started for a user of the dashboard.
+pub(crate) fn run_confined() -> anyhow::Result<ExitCode> {
+    #[derive(clap::Parser)]
+    #[command(name = "corten", no_binary_name = true)]
+    struct Arguments {
+        #[command(subcommand)]
+        command: Command,
+    }
+    run(&<Arguments as clap::Parser>::parse_from(corten_applications::confine()?).command)
+}
+
 struct ComposeHost<'a> {
     cluster: &'a ClusterOptions,
 }

@@ -1,7 +1,7 @@
 //! The commands that work on this machine's files and processes, one file each.
 
 mod backup;
-mod compose;
+pub(crate) mod compose;
 mod doctor;
 mod down;
 mod hollow;

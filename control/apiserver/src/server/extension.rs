@@ -45,6 +45,7 @@ pub trait Extension: Send + Sync {
 /// The authenticated user of a request to an [`Extension`].
 pub struct Caller {
     user: Identity,
+    token: Option<String>,
     authorizer: Arc<Authorizer>,
 }
 
@@ -59,6 +60,12 @@ impl Caller {
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.user
+    }
+
+    /// Returns the bearer token that authenticates this user. A certificate or impersonation headers give none.
+    #[must_use]
+    pub fn token(&self) -> Option<&str> {
+        self.token.as_deref()
     }
 
     /// Authorizes a verb on a resource, which need not be served. The error is the message of the denial.
@@ -84,7 +91,7 @@ impl Server {
     /// Returns a user as an extension sees it, for a route that authorizes in the same way.
     #[must_use]
     pub fn caller(&self, user: Identity) -> Caller {
-        Caller { user, authorizer: Arc::clone(&self.handlers.authorizer) }
+        Caller { user, token: None, authorizer: Arc::clone(&self.handlers.authorizer) }
     }
 
     /// Opens a connection with another protocol to a node's agent.
@@ -102,11 +109,12 @@ impl Server {
         self.extensions.read().iter().find(|(prefix, _)| matches(*prefix)).map(|(_, found)| Arc::clone(found))
     }
 
-    /// Passes a request to an extension.
+    /// Passes a request to an extension. `token` is the one that authenticated `user`.
     pub(super) async fn extend(
         &self,
         extension: &dyn Extension,
         user: Result<Identity, Status>,
+        token: Option<String>,
         request: http::Request<NetworkBody>,
     ) -> Response {
         if let Some(refusal) = user.as_ref().err().filter(|_| extension.needs_credentials()) {
@@ -119,10 +127,10 @@ impl Server {
             let verb = head.method.as_str().to_lowercase().into();
             let attributes = Attributes { verb, target: AuthzTarget::Path(head.uri.path()) };
             match impersonate(&authorizer, &user, &mut head.headers, &attributes) {
-                Ok(None) => caller = Some(Caller { user, authorizer }),
+                Ok(None) => caller = Some(Caller { user, token, authorizer }),
                 Ok(Some(user)) => {
                     audit::current().inspect(|trace| trace.record_impersonation(&user));
-                    caller = Some(Caller { user, authorizer });
+                    caller = Some(Caller { user, token: None, authorizer });
                 }
                 Err(status) => return response::status(&status),
             }

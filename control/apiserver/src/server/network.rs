@@ -45,6 +45,10 @@ impl Server {
             Err(status) => Err(status),
         };
         self.observe_key_use(user.as_ref().ok(), slot.address(), &request);
+        // With both a certificate and another token, the token need not be the user's.
+        let token = extension.as_ref().and_then(|_| {
+            session.clone().or_else(|| tokens(request.headers()).ok()?.pop().filter(|_| peer.has_no_certificate()))
+        });
         strip_credentials(request.headers_mut());
         if let Ok(user) = &user {
             self.bind_connection(peer, user, verified);
@@ -71,7 +75,9 @@ impl Server {
             let response = async {
                 let result = match (protection, extension) {
                     (Err(refusal), _) => Err(refusal),
-                    (_, Some(extension)) if !is_session_path => Ok(self.extend(&*extension, user, request).await),
+                    (_, Some(extension)) if !is_session_path => {
+                        Ok(self.extend(&*extension, user, token, request).await)
+                    }
                     _ => sign_in::session(&self.handlers, session.as_deref(), request).await,
                 };
                 result.unwrap_or_else(|status| response::status(&status))

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use corten_apiserver::Identity;
+use corten_apiserver::{Body, Caller, Extension, Identity, Incoming};
 use corten_base::{Clock, Timestamp};
 use corten_pki::Credentials;
-use futures::future::join_all;
-use http_body_util::Full;
+use futures::future::{BoxFuture, FutureExt, join_all};
+use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 
 use crate::common::{Api, NoNodes, TlsServer};
@@ -246,5 +246,33 @@ async fn users_learn_only_their_own_namespaces() {
     ] {
         let response = cluster.tls.request(Some(&certificate), ("GET", "/corten/v1/namespaces"), &[], "").await;
         assert_eq!(response.body(), &expected);
+    }
+}
+
+/// Responds with the caller's name and token.
+struct Echo;
+
+impl Extension for Echo {
+    fn handle(&self, caller: Option<Caller>, _: http::Request<Incoming>) -> BoxFuture<'_, http::Response<Body>> {
+        let body = json!(caller.as_ref().map(|caller| (caller.name(), caller.token())));
+        std::future::ready(http::Response::new(Full::from(body.to_string()).boxed_unsync())).boxed()
+    }
+}
+
+#[tokio::test]
+async fn an_extension_gets_only_a_token_that_is_its_callers() {
+    let cluster = Cluster::new().await;
+    cluster.api.server.add_extension("/echo", Arc::new(Echo));
+    cluster.allow_impersonation("ann").await;
+    let ann = cluster.certificate("ann");
+    let session = cluster.sign_in(Some(&ann), &[]).await;
+    let bearer = ("authorization", &*format!("Bearer {session}"));
+    for (certificate, headers, expected) in [
+        (None, &[bearer][..], json!(["ann", session])),
+        (None, &[bearer, ("impersonate-user", "bob")], json!(["bob", null])),
+        (Some(&ann), &[("authorization", "Bearer other")], json!(["ann", null])),
+    ] {
+        let response = cluster.tls.request(certificate, ("GET", "/echo"), headers, "").await;
+        assert_eq!(response.body(), &expected, "{headers:?}");
     }
 }
