@@ -37,9 +37,14 @@ test("a link works once, and signing out ends the session", async ({ page, reque
 test("a read-only user sees their namespace and can change nothing", async ({ page }) => {
   await open(page, "/");
   await pasteToken(page, kubectl("create token viewer"));
-  await expect(page.getByRole("textbox", { name: "Namespace" })).toHaveValue("shop");
-  await expect(page.getByRole("link", { name: /Nodes ready/ })).toContainText("No permission");
+  await expect(page.getByRole("combobox", { name: "Namespace" }).getByRole("option")).toHaveText(["shop"]);
   await expect(page.getByRole("region", { name: "Needs attention" })).toContainText("mailer");
+  await expect(page.getByText(/No permission|do not have permission/)).toHaveCount(0);
+  const menu = page.getByRole("navigation", { name: "Main navigation" });
+  await expect(menu.getByRole("link", { name: "Pods" })).toBeVisible();
+  await expect(
+    menu.getByRole("link", { name: /Secrets|Nodes|Servers|Namespaces|Images|Backups|Settings/ }),
+  ).toHaveCount(0);
   await open(page, "/r/deployments.apps/shop/web/yaml");
   await expect(page.getByRole("textbox", { name: "YAML" })).toContainText("kind: Deployment");
   await page.getByRole("navigation", { name: "Sections" }).getByRole("link", { name: "Logs" }).click();

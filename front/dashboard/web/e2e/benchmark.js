@@ -44,7 +44,7 @@ async function load(path, selector) {
 }
 
 async function measureLoading() {
-  const [page, overview] = await load("/", ".stat.ok");
+  const [page, overview] = await load("/overview", ".stat.ok");
   await sleep(1000);
   const timing = await page.evaluate(() => {
     const files = performance.getEntries().filter(({ name, transferSize }) => transferSize && name.includes("/ui/"));

@@ -17,11 +17,14 @@ export const origin = () => (cachedOrigin ??= new URL(signInLink()).origin);
 
 export async function signIn(page, link = signInLink()) {
   await page.goto(link);
-  await expect(page.getByRole("heading", { name: "Overview" })).toBeVisible();
+  await expect(page.getByRole("heading", { name: /^(Overview|Applications)$/ })).toBeVisible();
 }
 
 export const open = (page, path) => page.goto(`${origin()}/ui${path}`);
 export const row = (page, text) => page.getByRole("row").filter({ hasText: text });
+export const region = (page, name) => page.getByRole("region", { name, exact: true });
+export const tab = (page, name) =>
+  page.getByRole("navigation", { name: "Sections" }).getByRole("link", { name, exact: true });
 export const button = (scope, name) => scope.getByRole("button", { name, exact: true });
 
 export async function pasteToken(page, token) {

@@ -1,7 +1,6 @@
-// The pages of routes, claims, CronJobs, compose projects, servers and settings.
+// The pages of routes, claims, CronJobs, servers and settings.
 
-import { writeFileSync } from "node:fs";
-import type { Locator, Page, TestInfo } from "@playwright/test";
+import type { Page, TestInfo } from "@playwright/test";
 import {
   CLAIM_SPEC,
   button,
@@ -11,6 +10,7 @@ import {
   open,
   origin,
   podSpec,
+  region,
   row,
   run,
   signIn,
@@ -18,15 +18,7 @@ import {
   test,
 } from "./cluster.js";
 
-const region = (page: Page, name: string): Locator => page.getByRole("region", { name, exact: true });
-const tab = (page: Page, name: string): Locator =>
-  page.getByRole("navigation", { name: "Sections" }).getByRole("link", { name });
-
-async function signInAsGuest(page: Page): Promise<void> {
-  await signIn(page, signInLink("--as", "guest"));
-  await page.getByRole("textbox", { name: "Namespace" }).fill("scratch");
-  await page.keyboard.press("Enter");
-}
+const signInAsGuest = (page: Page): Promise<void> => signIn(page, signInLink("--as", "guest"));
 
 /** Creates the TLS Secret `site`. */
 function createCertificate(host: string, info: TestInfo): void {
@@ -131,34 +123,6 @@ test("a CronJob is run, suspended and resumed, and a viewer only reads its logs"
   await open(page, `/r/cronjobs.batch/scratch/${name}/logs`);
   await expect(page.getByRole("log")).toContainText("report sent");
   await expect(page.getByRole("button", { name: /Run now|Suspend/ })).toHaveCount(0);
-});
-
-test("a compose project shows its services and logs", async ({ page, scratch }, info) => {
-  const service = (script: string): object => ({
-    image: "busybox",
-    command: ["sh", "-c", script],
-    stop_grace_period: "1s",
-  });
-  const services = {
-    my_app: service("echo app started; sleep 600"),
-    idle: service("sleep 600"),
-    seed: service("sleep 3"),
-  };
-  const file = info.outputPath("compose.yaml");
-  writeFileSync(file, JSON.stringify({ name: "scratch", services }));
-  run("corten", ["compose", "-f", file, "up", "-d"]);
-  scratch.kubectl("scale deployment idle --replicas=0");
-  await signInAsGuest(page);
-  await page.getByRole("link", { name: "Compose projects" }).click();
-  await expect(row(page, "scratch")).toContainText("1/1idle, my_app, seed");
-  await page.getByRole("link", { name: "scratch" }).click();
-  await expect(row(region(page, "Compose services"), "busybox")).toContainText([
-    "idleStopped",
-    "my_app1/1",
-    "seedExited",
-  ]);
-  await tab(page, "Logs").click();
-  await expect(page.getByRole("log")).toContainText("app started");
 });
 
 test("the servers are listed with their roles", async ({ admin: page }) => {

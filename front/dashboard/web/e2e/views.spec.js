@@ -188,7 +188,7 @@ for (const colorScheme of ["light", "dark"]) {
       (tab) => `/r/deployments.apps/shop/mailer${tab}`,
     );
     const pages = [
-      "/",
+      "/overview",
       "/map",
       "/logs",
       "/events",
@@ -197,7 +197,7 @@ for (const colorScheme of ["light", "dark"]) {
       "/containers",
       "/backups",
       "/kinds",
-      "/compose",
+      "/applications",
       "/servers",
       "/settings",
       "/r/ingresses.networking.k8s.io/shop/storefront",

@@ -1,6 +1,6 @@
 // Signing in and out, and the user's permissions.
 
-import { useQuery, type UseQueryResult } from "@tanstack/react-query";
+import { useQuery, type UseQueryOptions, type UseQueryResult } from "@tanstack/react-query";
 import { t } from "../i18n";
 import { selectedNamespace } from "../lib/preferences";
 import { useStore } from "../lib/store";
@@ -9,6 +9,7 @@ import type { Resource } from "./resources";
 import { token } from "./session";
 
 const SESSION = "/ui/session";
+const ACCESS_REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 const PENDING_KEY = "corten.pending-sign-in";
 
 async function userName(bearer?: string): Promise<string> {
@@ -79,12 +80,9 @@ export async function signIn(pasted: string): Promise<void> {
   if (code) return signInWithCode(code);
   const rejected = new Error(t("The server did not accept this token."));
   if (!/^[!-~]+$/.test(bearer)) throw rejected;
-  const name = await userName(bearer).catch((error: unknown) => {
+  await userName(bearer).catch((error: unknown) => {
     throw errorCode(error) === 401 ? rejected : error;
   });
-  // A service account often has access to its own namespace only.
-  const home = /^system:serviceaccount:([^:]+):/.exec(name)?.[1];
-  if (home && !(await isAllowed({ verb: "list", resource: "pods" }, bearer))) selectedNamespace.set(home);
   token.set(bearer);
 }
 
@@ -94,16 +92,42 @@ export async function signOut(): Promise<void> {
   token.set("");
 }
 
-async function isAllowed(resourceAttributes: Record<string, string | undefined>, bearer?: string): Promise<boolean> {
-  const review = await request<{ status: { allowed: boolean } }>(
-    "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews",
-    {
-      method: "POST",
-      body: { apiVersion: "authorization.k8s.io/v1", kind: "SelfSubjectAccessReview", spec: { resourceAttributes } },
-      bearer,
+/** Where the user may list pods. */
+export interface OwnNamespaces {
+  all: boolean;
+  /** Empty if `all` is set. */
+  items: string[];
+}
+
+/** Also moves the selection into the user's namespaces, so that no page starts with a refusal. */
+export function useOwnNamespaces(): UseQueryResult<OwnNamespaces> {
+  return useQuery({
+    queryKey: ["own namespaces"],
+    queryFn: async () => {
+      const own = await request<OwnNamespaces>("/corten/v1/namespaces");
+      const [first] = own.items;
+      if (first !== undefined && !own.items.includes(selectedNamespace.get())) selectedNamespace.set(first);
+      return own;
     },
-  );
-  return review.status.allowed;
+    staleTime: 60_000,
+  });
+}
+
+/** An action on a resource, or on a non-resource path. */
+export type Permission =
+  | { verb: string; group?: string; resource?: string; subresource?: string; namespace?: string; name?: string }
+  | { verb: string; path: string };
+
+/** The query of whether the user has a permission. */
+export function permissionQuery(permission: Permission): UseQueryOptions<boolean> {
+  const spec = "path" in permission ? { nonResourceAttributes: permission } : { resourceAttributes: permission };
+  const body = { apiVersion: "authorization.k8s.io/v1", kind: "SelfSubjectAccessReview", spec };
+  return {
+    queryKey: ["allowed", permission],
+    queryFn: async () =>
+      (await request<{ status: { allowed: boolean } }>(ACCESS_REVIEWS, { method: "POST", body })).status.allowed,
+    staleTime: 60_000,
+  };
 }
 
 /** Whether the user may do this; undefined until that is known. It only hides controls: the server decides. */
@@ -113,11 +137,6 @@ export function useAllowed(
   { namespace, name }: { namespace?: string; name?: string },
   subresource?: string,
 ): boolean | undefined {
-  const attributes = { verb, group: resource?.group, resource: resource?.plural, subresource, namespace, name };
-  return useQuery({
-    queryKey: ["allowed", attributes],
-    queryFn: () => isAllowed(attributes),
-    enabled: resource !== undefined,
-    staleTime: 60_000,
-  }).data;
+  const permission = { verb, group: resource?.group, resource: resource?.plural, subresource, namespace, name };
+  return useQuery({ ...permissionQuery(permission), enabled: resource !== undefined }).data;
 }

@@ -25,6 +25,7 @@ export const NODES = builtIn("", "nodes", "Node", false);
 export const NAMESPACES = builtIn("", "namespaces", "Namespace", false);
 export const SERVICES = builtIn("", "services", "Service");
 export const CONFIG_MAPS = builtIn("", "configmaps", "ConfigMap");
+export const SECRETS = builtIn("", "secrets", "Secret");
 export const CLAIMS = builtIn("", "persistentvolumeclaims", "PersistentVolumeClaim");
 export const VOLUMES = builtIn("", "persistentvolumes", "PersistentVolume", false);
 export const EVENTS = builtIn("", "events", "Event");
@@ -37,6 +38,7 @@ export const JOBS = builtIn("batch", "jobs", "Job");
 export const CRON_JOBS = builtIn("batch", "cronjobs", "CronJob");
 export const GATEWAYS = builtIn("gateway.networking.k8s.io", "gateways", "Gateway");
 export const INGRESSES = builtIn("networking.k8s.io", "ingresses", "Ingress");
+export const NETWORK_POLICIES = builtIn("networking.k8s.io", "networkpolicies", "NetworkPolicy");
 
 /** The name that kubectl accepts, such as `pods` or `deployments.apps`. */
 export function resourceId({ group, plural }: Pick<Resource, "group" | "plural">): string {

@@ -49,6 +49,7 @@ export interface LabelSelector {
 export interface Container {
   name: string;
   image?: string;
+  env?: { name: string }[];
   restartPolicy?: string;
   ports?: { containerPort: number; protocol?: string }[];
   resources?: { requests?: Quantities; limits?: Quantities };

@@ -43,6 +43,8 @@ interface ConfirmProps {
   isDisabled?: boolean;
   className?: string;
   run: () => Promise<unknown>;
+  /** Shown while an action runs that closing the dialog does not cancel. */
+  pending?: string;
   /** Replaces `onClose` after the action has succeeded. */
   onSuccess?: () => void;
   onClose: () => void;
@@ -57,11 +59,13 @@ export function Confirm({
   isDisabled,
   className,
   run,
+  pending,
   onClose,
   onSuccess = onClose,
   children,
 }: ConfirmProps): ReactNode {
   const action = useMutation({ mutationFn: run, onSuccess });
+  const notice = action.isPending && pending;
   return (
     <Dialog title={title} className={className} onClose={onClose}>
       <form
@@ -71,10 +75,16 @@ export function Confirm({
         }}
       >
         {children}
+        {notice && (
+          <p className="pending muted" role="status">
+            <span className="spinner" />
+            {notice}
+          </p>
+        )}
         <ErrorNotice error={action.error} />
         <div className="buttons">
           <button type="button" onClick={onClose}>
-            {t("Cancel")}
+            {notice ? t("Close") : t("Cancel")}
           </button>
           <button
             type="submit"

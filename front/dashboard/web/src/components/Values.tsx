@@ -54,6 +54,17 @@ export function ObjectLink({ to, children }: { to: Ref; children?: ReactNode }):
   return resource ? <Link href={objectPage(resource, to)}>{label}</Link> : <span>{label}</span>;
 }
 
+/** A link that leaves the dashboard, or plain text without an `href`. */
+export function ExternalLink({ text, href }: { text: string; href?: string }): ReactNode {
+  return href ? (
+    <a href={href} target="_blank" rel="noreferrer">
+      {printable(text)}
+    </a>
+  ) : (
+    <span>{printable(text)}</span>
+  );
+}
+
 export function Chips({ labels }: { labels: Labels }): ReactNode {
   return (
     <ul className="chips">

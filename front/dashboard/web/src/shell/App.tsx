@@ -3,6 +3,7 @@
 import { QueryClient, QueryClientProvider } from "@tanstack/react-query";
 import { Component, Suspense, useEffect, useState, type ReactNode } from "react";
 import { Router, useLocation } from "wouter";
+import { useOwnNamespaces } from "../api/auth";
 import { send } from "../api/client";
 import { connection, token } from "../api/session";
 import { Dialog } from "../components/Dialog";
@@ -45,6 +46,8 @@ export function App(): ReactNode {
 function Frame(): ReactNode {
   const state = useStore(connection);
   const [location] = useLocation();
+  // The pages wait for the namespace in which the user starts.
+  const hasNamespace = useOwnNamespaces().isFetched;
   const [isMenuOpen, setMenuOpen] = useState(false);
   useEffect(() => setMenuOpen(false), [location]);
   useEffect(() => {
@@ -66,9 +69,7 @@ function Frame(): ReactNode {
           </Notice>
         )}
         <ErrorBoundary location={location}>
-          <Suspense fallback={<Loading />}>
-            <Routes />
-          </Suspense>
+          <Suspense fallback={<Loading />}>{hasNamespace ? <Routes /> : <Loading />}</Suspense>
         </ErrorBoundary>
       </main>
       <UndoDialog />

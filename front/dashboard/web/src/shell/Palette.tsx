@@ -19,7 +19,7 @@ import { t } from "../i18n";
 import { matchesWords } from "../lib/format";
 import { selectedNamespace } from "../lib/preferences";
 import { useStore } from "../lib/store";
-import { DESTINATIONS } from "./navigation";
+import { DESTINATIONS, useDestinations } from "./navigation";
 
 const MAX_RESULTS = 10;
 
@@ -44,7 +44,7 @@ export function Palette({ onClose }: { onClose: () => void }): ReactNode {
   const [{ text, active }, setState] = useState({ text: "", active: 0 });
   const kinds = useDiscovery(true).data ?? [];
   const entries: Entry[] = [
-    ...DESTINATIONS.map(({ title, path }) => ({
+    ...useDestinations().map(({ title, path }) => ({
       title: t(title),
       detail: "",
       path,

@@ -2,14 +2,16 @@
 
 import { Compass } from "lucide-react";
 import { lazy, type ReactNode } from "react";
-import { Route, Switch } from "wouter";
+import { Redirect, Route, Switch } from "wouter";
 import { useDiscovery } from "../api/discovery";
 import { NO_NAMESPACE, resourceId, type DiscoveredResource } from "../api/resources";
 import { Page } from "../components/Layout";
 import { Empty, Loaded, Loading } from "../components/States";
 import { t } from "../i18n";
+import { ApplicationPage } from "../views/applications/ApplicationPage";
+import { ApplicationsPage } from "../views/applications/ApplicationsPage";
+import { ComposeRedirect, HomeRedirect } from "../views/applications/Redirects";
 import { BackupsPage } from "../views/Backups";
-import { ProjectPage, ProjectsPage } from "../views/compose/ProjectPages";
 import { DetailPage } from "../views/detail/DetailPage";
 import { EventsPage } from "../views/Events";
 import { HistoryPage } from "../views/history/History";
@@ -28,6 +30,17 @@ export function Routes(): ReactNode {
   return (
     <Switch>
       <Route path="/">
+        <HomeRedirect />
+      </Route>
+      <Route path="/applications">
+        <ApplicationsPage />
+      </Route>
+      <Route path="/applications/:namespace/:name/:tab?">
+        {({ namespace, name, tab }) => (
+          <ApplicationPage key={`${namespace}/${name}`} namespace={namespace} name={name} tab={tab} />
+        )}
+      </Route>
+      <Route path="/overview">
         <OverviewPage />
       </Route>
       <Route path="/map">
@@ -52,10 +65,10 @@ export function Routes(): ReactNode {
         <BackupsPage />
       </Route>
       <Route path="/compose">
-        <ProjectsPage />
+        <Redirect to="/applications" replace />
       </Route>
       <Route path="/compose/:namespace/:tab?">
-        {({ namespace, tab }) => <ProjectPage key={namespace} namespace={namespace} tab={tab} />}
+        {({ namespace, tab }) => <ComposeRedirect namespace={namespace} tab={tab} />}
       </Route>
       <Route path="/servers">
         <ServersPage />

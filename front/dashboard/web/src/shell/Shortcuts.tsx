@@ -4,7 +4,7 @@ import { useEffect, type ReactNode } from "react";
 import { useLocation } from "wouter";
 import { Dialog } from "../components/Dialog";
 import { t } from "../i18n";
-import { DESTINATIONS } from "./navigation";
+import { DESTINATIONS, useDestinations } from "./navigation";
 
 export type Overlay = "palette" | "help" | undefined;
 
@@ -39,7 +39,7 @@ export function ShortcutHelp({ onClose }: { onClose: () => void }): ReactNode {
     ["/", t("Filter")],
     ["j k ↓ ↑", t("Move between rows")],
     ["Enter", t("Open the row")],
-    ...DESTINATIONS.flatMap(({ key, title }) => (key ? [[`g ${key}`, t(title)]] : [])),
+    ...useDestinations().flatMap(({ key, title }) => (key ? [[`g ${key}`, t(title)]] : [])),
   ];
   return (
     <Dialog title={t("Keyboard shortcuts")} onClose={onClose}>

@@ -4,19 +4,24 @@ import type { ReactNode } from "react";
 import { Link, useLocation } from "wouter";
 import { t } from "../i18n";
 import logo from "../logo.svg";
-import { SECTIONS } from "./navigation";
+import { SECTIONS, useDestinations } from "./navigation";
 
 export function Sidebar({ onNavigate }: { onNavigate: () => void }): ReactNode {
   const [location] = useLocation();
+  const allowed = useDestinations();
+  const sections = SECTIONS.map(({ title, pages }) => ({
+    title,
+    pages: pages.filter((page) => allowed.includes(page)),
+  }));
   return (
     <nav className="sidebar" aria-label={t("Main navigation")}>
       <div className="brand">
         <img src={logo} alt="" />
         <span>Corten</span>
       </div>
-      {SECTIONS.map(({ title, pages }) => (
+      {sections.map(({ title, pages }) => (
         <div key={title ?? ""}>
-          {title && <div className="section-title">{t(title)}</div>}
+          {title && pages.length > 0 && <div className="section-title">{t(title)}</div>}
           {pages.map(({ title: label, path, icon: Icon }) => (
             <Link
               key={path}

@@ -3,7 +3,7 @@
 import { Keyboard, LogOut, Menu, Plus, Search, X } from "lucide-react";
 import { useState, type ReactNode } from "react";
 import { Link } from "wouter";
-import { signOut, useUser } from "../api/auth";
+import { signOut, useOwnNamespaces, useUser } from "../api/auth";
 import { errorCode } from "../api/client";
 import { TABLE, useCollection } from "../api/live";
 import { NAMESPACES } from "../api/resources";
@@ -97,11 +97,13 @@ export function Preferences(): ReactNode {
   );
 }
 
-/** A user who may not list namespaces types the name. */
+/** A user who may not list namespaces chooses among their own, or else types the name. */
 function NamespacePicker(): ReactNode {
   const selected = useStore(selectedNamespace);
   const { items = [], error } = useCollection(NAMESPACES, {}, TABLE);
-  if (errorCode(error) === 403) {
+  const own = useOwnNamespaces().data?.items ?? [];
+  const isRefused = errorCode(error) === 403;
+  if (isRefused && own.length === 0) {
     return (
       <input
         key={selected}
@@ -115,13 +117,14 @@ function NamespacePicker(): ReactNode {
       />
     );
   }
-  const names = [...new Set([selected, ...items.map(({ metadata }) => metadata.name)])].filter(Boolean).sort();
+  const names = [...new Set([selected, ...own, ...items.map(({ metadata }) => metadata.name)])].filter(Boolean).sort();
+  const options = names.map((name) => [name, name] as const);
   return (
     <Select
       label={t("Namespace")}
       value={selected}
       onChange={(name) => selectedNamespace.set(name)}
-      options={[["", t("All namespaces")], ...names.map((name) => [name, name] as const)]}
+      options={own.length > 0 ? options : [["", t("All namespaces")], ...options]}
     />
   );
 }

@@ -1,5 +1,6 @@
-// The pages in the sidebar.
+// The pages in the sidebar, and who may open them.
 
+import { useQueries, useQuery } from "@tanstack/react-query";
 import {
   Archive,
   Blocks,
@@ -29,8 +30,29 @@ import {
   Waypoints,
   type LucideIcon,
 } from "lucide-react";
-import { resourceId, type Resource } from "../api/resources";
+import { permissionQuery, useOwnNamespaces, type Permission } from "../api/auth";
+import {
+  CLAIMS,
+  CONFIG_MAPS,
+  CRON_JOBS,
+  DAEMON_SETS,
+  DEPLOYMENTS,
+  EVENTS,
+  INGRESSES,
+  JOBS,
+  NAMESPACES,
+  NETWORK_POLICIES,
+  NODES,
+  PODS,
+  SECRETS,
+  SERVICES,
+  STATEFUL_SETS,
+  listPage,
+  type Resource,
+} from "../api/resources";
 import { t, type Message } from "../i18n";
+import { selectedNamespace } from "../lib/preferences";
+import { useStore } from "../lib/store";
 
 export interface Destination {
   title: Message;
@@ -38,51 +60,70 @@ export interface Destination {
   icon: LucideIcon;
   /** The key that opens it after `g`. */
   key?: string;
+  /** The permission without which it shows nothing, given the selected namespace. */
+  needs?: (namespace: string) => Permission;
+}
+
+function toList({ group, plural, namespaced }: Resource): (namespace: string) => Permission {
+  return (namespace) => ({ verb: "list", group, resource: plural, namespace: namespaced ? namespace : undefined });
+}
+
+function toReadSystemConfigMap(name: string): () => Permission {
+  return () => ({ verb: "get", resource: CONFIG_MAPS.plural, namespace: "kube-system", name });
+}
+
+function list(title: Message, resource: Resource, icon: LucideIcon, key?: string): Destination {
+  return { title, path: listPage(resource), icon, key, needs: toList(resource) };
 }
 
 export const SECTIONS: { title?: Message; pages: Destination[] }[] = [
   {
     pages: [
-      { title: "Overview", path: "/", icon: LayoutDashboard, key: "o" },
-      { title: "Map", path: "/map", icon: Waypoints, key: "m" },
+      { title: "Applications", path: "/applications", icon: Blocks, key: "i", needs: toList(DEPLOYMENTS) },
+      { title: "Overview", path: "/overview", icon: LayoutDashboard, key: "o" },
+      { title: "Map", path: "/map", icon: Waypoints, key: "m", needs: toList(PODS) },
       { title: "Logs", path: "/logs", icon: ScrollText, key: "l" },
-      { title: "Events", path: "/events", icon: Bell, key: "e" },
+      { title: "Events", path: "/events", icon: Bell, key: "e", needs: toList(EVENTS) },
       { title: "History", path: "/history", icon: History, key: "h" },
     ],
   },
   {
     title: "Workloads",
     pages: [
-      { title: "Pods", path: "/r/pods", icon: Box, key: "p" },
-      { title: "Deployments", path: "/r/deployments.apps", icon: Boxes, key: "d" },
-      { title: "StatefulSets", path: "/r/statefulsets.apps", icon: Database },
-      { title: "DaemonSets", path: "/r/daemonsets.apps", icon: Layers },
-      { title: "Jobs", path: "/r/jobs.batch", icon: ListChecks },
-      { title: "CronJobs", path: "/r/cronjobs.batch", icon: CalendarClock },
-      { title: "Compose projects", path: "/compose", icon: Blocks },
+      list("Pods", PODS, Box, "p"),
+      list("Deployments", DEPLOYMENTS, Boxes, "d"),
+      list("StatefulSets", STATEFUL_SETS, Database),
+      list("DaemonSets", DAEMON_SETS, Layers),
+      list("Jobs", JOBS, ListChecks),
+      list("CronJobs", CRON_JOBS, CalendarClock),
     ],
   },
   {
     title: "Network and data",
     pages: [
-      { title: "Services", path: "/r/services", icon: Share2, key: "s" },
-      { title: "Ingresses", path: "/r/ingresses.networking.k8s.io", icon: Globe },
-      { title: "Network policies", path: "/r/networkpolicies.networking.k8s.io", icon: Network },
-      { title: "ConfigMaps", path: "/r/configmaps", icon: FileText },
-      { title: "Secrets", path: "/r/secrets", icon: KeyRound },
-      { title: "Volume claims", path: "/r/persistentvolumeclaims", icon: HardDrive },
+      list("Services", SERVICES, Share2, "s"),
+      list("Ingresses", INGRESSES, Globe),
+      list("Network policies", NETWORK_POLICIES, Network),
+      list("ConfigMaps", CONFIG_MAPS, FileText),
+      list("Secrets", SECRETS, KeyRound),
+      list("Volume claims", CLAIMS, HardDrive),
     ],
   },
   {
     title: "Cluster",
     pages: [
-      { title: "Nodes", path: "/r/nodes", icon: Server, key: "n" },
-      { title: "Servers", path: "/servers", icon: ServerCog },
-      { title: "Namespaces", path: "/r/namespaces", icon: FolderTree },
-      { title: "Images", path: "/images", icon: Disc3 },
-      { title: "Docker containers", path: "/containers", icon: Container },
-      { title: "Backups", path: "/backups", icon: Archive },
-      { title: "Settings", path: "/settings", icon: Settings },
+      list("Nodes", NODES, Server, "n"),
+      {
+        title: "Servers",
+        path: "/servers",
+        icon: ServerCog,
+        needs: () => ({ verb: "get", path: "/corten/v1/members" }),
+      },
+      list("Namespaces", NAMESPACES, FolderTree),
+      { title: "Images", path: "/images", icon: Disc3, needs: toList(NODES) },
+      { title: "Docker containers", path: "/containers", icon: Container, needs: toList(NODES) },
+      { title: "Backups", path: "/backups", icon: Archive, needs: toReadSystemConfigMap("corten-backups") },
+      { title: "Settings", path: "/settings", icon: Settings, needs: toReadSystemConfigMap("corten-config") },
       { title: "All kinds", path: "/kinds", icon: LayoutGrid, key: "a" },
     ],
   },
@@ -90,7 +131,24 @@ export const SECTIONS: { title?: Message; pages: Destination[] }[] = [
 
 export const DESTINATIONS: Destination[] = SECTIONS.flatMap(({ pages }) => pages);
 
+const EVERYTHING: Permission = { verb: "*", group: "*", resource: "*" };
+
+/** The pages that the user can open in the selected namespace. */
+export function useDestinations(): Destination[] {
+  const namespace = useStore(selectedNamespace);
+  const seesCluster = useOwnNamespaces().data?.all;
+  // One review spares an administrator all the others.
+  const isAdministrator = useQuery(permissionQuery(EVERYTHING)).data;
+  const guarded = DESTINATIONS.flatMap((page) => (page.needs ? [{ page, permission: page.needs(namespace) }] : []));
+  const reviews = useQueries({
+    queries: guarded.map(({ permission }) => ({ ...permissionQuery(permission), enabled: isAdministrator === false })),
+  });
+  // Until a review has answered, the likelier answer keeps the menu from jumping.
+  const denied = guarded.filter((_, index) => (reviews[index]?.data ?? seesCluster) === false);
+  return DESTINATIONS.filter((destination) => !denied.some(({ page }) => page === destination));
+}
+
 export function listTitle(resource: Resource): string {
-  const page = DESTINATIONS.find(({ path }) => path === `/r/${resourceId(resource)}`);
+  const page = DESTINATIONS.find(({ path }) => path === listPage(resource));
   return page ? t(page.title) : resource.kind;
 }

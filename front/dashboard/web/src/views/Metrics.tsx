@@ -1,6 +1,6 @@
 // Charts of the recorded resource usage.
 
-import { keepPreviousData, useQuery, type UseQueryResult } from "@tanstack/react-query";
+import { keepPreviousData, useQuery, type UseQueryOptions, type UseQueryResult } from "@tanstack/react-query";
 import { ChartLine } from "lucide-react";
 import { Suspense, lazy, useState, type ReactNode } from "react";
 import { request } from "../api/client";
@@ -57,24 +57,28 @@ export const ROUTE_CHARTS: ChartSpec[] = [
 ];
 
 /** `path` is below `/corten/v1/metrics/`. */
-export function useUsage(path: string, selector?: string, since = DEFAULT_SECONDS): UseQueryResult<Usage> {
-  return useQuery({
+export function usageQuery(path: string, selector?: string, since = DEFAULT_SECONDS): UseQueryOptions<Usage> {
+  return {
     queryKey: ["metrics", path, selector, since],
     queryFn: ({ signal }) =>
       request<Usage>(`/corten/v1/metrics/${path}`, { query: { selector, since, points: MAX_POINTS }, signal }),
     refetchInterval: REFRESH_MS,
     placeholderData: keepPreviousData,
-  });
+  };
+}
+
+export function useUsage(path: string, selector?: string, since?: string): UseQueryResult<Usage> {
+  return useQuery(usageQuery(path, selector, since));
 }
 
 interface Props {
   path: string;
   selector?: string;
-  title?: Message;
+  title?: string;
   charts?: ChartSpec[];
 }
 
-export function Metrics({ path, selector, title = "Usage", charts = ALL_CHARTS }: Props): ReactNode {
+export function Metrics({ path, selector, title = t("Usage"), charts = ALL_CHARTS }: Props): ReactNode {
   const [since, setSince] = useState(DEFAULT_SECONDS);
   const { data, error } = useUsage(path, selector, since);
   const range = (
@@ -91,7 +95,7 @@ export function Metrics({ path, selector, title = "Usage", charts = ALL_CHARTS }
     />
   );
   return (
-    <Card title={t(title)} actions={range}>
+    <Card title={title} actions={range}>
       <Loaded data={data} error={error}>
         {(usage) => <Charts usage={usage} charts={charts} />}
       </Loaded>

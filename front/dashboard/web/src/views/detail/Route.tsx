@@ -6,7 +6,7 @@ import { request } from "../../api/client";
 import { GATEWAYS, apiPath } from "../../api/resources";
 import type { Gateway, HttpRoute, Ingress } from "../../api/types";
 import { Card, Facts } from "../../components/Layout";
-import { Badge, ObjectLink, formatDate } from "../../components/Values";
+import { Badge, ExternalLink, ObjectLink, formatDate } from "../../components/Values";
 import { t } from "../../i18n";
 import { printable } from "../../lib/format";
 import { Metrics, ROUTE_CHARTS, useUsage, type Certificate } from "../Metrics";
@@ -14,8 +14,13 @@ import { MAX_LINKS, httpRouteLinks, ingressLinks, type RouteLink } from "./links
 
 const DAY_MS = 86_400_000;
 
+/** The path of an Ingress's metrics. */
+export function trafficPath({ metadata }: Ingress): string {
+  return `namespaces/${metadata.namespace ?? ""}/ingresses/${metadata.name}`;
+}
+
 export function IngressPanels({ ingress }: { ingress: Ingress }): ReactNode {
-  const path = `namespaces/${ingress.metadata.namespace ?? ""}/ingresses/${ingress.metadata.name}`;
+  const path = trafficPath(ingress);
   const certified = useUsage(path).data?.certificates?.flatMap(({ hosts }) => hosts);
   return <Panels path={path} links={ingressLinks(ingress, certified ?? [])} />;
 }
@@ -44,15 +49,9 @@ function Panels({ path, links }: { path: string; links: RouteLink[] }): ReactNod
       {links.length > 0 && (
         <Card title={t("Routes")}>
           <ul className="routes">
-            {links.slice(0, MAX_LINKS).map(({ text, href, backends }, index) => (
+            {links.slice(0, MAX_LINKS).map(({ backends, ...link }, index) => (
               <li key={index} className="row">
-                {href ? (
-                  <a href={href} target="_blank" rel="noreferrer">
-                    {printable(text)}
-                  </a>
-                ) : (
-                  <span>{printable(text)}</span>
-                )}
+                <ExternalLink {...link} />
                 {backends.length > 0 && "→"}
                 {backends.map((backend, position) => (
                   <ObjectLink key={position} to={backend} />
@@ -72,20 +71,22 @@ function Panels({ path, links }: { path: string; links: RouteLink[] }): ReactNod
           ))}
         </Card>
       )}
-      <Metrics path={path} title="Traffic" charts={ROUTE_CHARTS} />
+      <Metrics path={path} title={t("Traffic")} charts={ROUTE_CHARTS} />
     </>
   );
 }
 
 /** Whether an expiry is too near is a finding of `why`. */
-function CertificateFacts({ hosts, issuer, notAfter }: Certificate): ReactNode {
+export function DaysLeft({ notAfter }: { notAfter: string }): ReactNode {
   const days = Math.floor((Date.parse(notAfter) - Date.now()) / DAY_MS);
-  const left =
-    days < 0 ? (
-      <Badge text={t("Expired")} tone="error" />
-    ) : (
-      <Badge text={t("Days left: {days}", { days })} tone="neutral" />
-    );
+  return days < 0 ? (
+    <Badge text={t("Expired")} tone="error" />
+  ) : (
+    <Badge text={t("Days left: {days}", { days })} tone="neutral" />
+  );
+}
+
+function CertificateFacts({ hosts, issuer, notAfter }: Certificate): ReactNode {
   return (
     <Facts
       facts={[
@@ -94,7 +95,7 @@ function CertificateFacts({ hosts, issuer, notAfter }: Certificate): ReactNode {
         [
           t("Expires"),
           <>
-            {formatDate(notAfter)} {left}
+            {formatDate(notAfter)} <DaysLeft notAfter={notAfter} />
           </>,
         ],
       ]}

@@ -13,7 +13,7 @@ export interface RouteLink {
 }
 
 /** Whether a name, which may be a wildcard, includes a host. */
-function covers(name: string, host: string): boolean {
+export function covers(name: string, host: string): boolean {
   return name === host || (name.startsWith("*.") && host.endsWith(name.slice(1)));
 }
 

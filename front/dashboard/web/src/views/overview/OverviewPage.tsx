@@ -149,10 +149,11 @@ export function OverviewPage(): ReactNode {
     usage?.length ? sum(usage, (node) => parseQuantity(node.usage[name])) : undefined;
   const problems = why.data?.items.length;
   const isComplete = why.isSuccess && !why.data.incomplete?.length;
+  const seesNodes = errorCode(nodes.error) !== 403;
   return (
     <Page title={t("Overview")} status={namespace && <span className="count">{namespace}</span>}>
       <div className="stats">
-        <Readiness label={t("Nodes ready")} resource={NODES} snapshot={nodes} />
+        {seesNodes && <Readiness label={t("Nodes ready")} resource={NODES} snapshot={nodes} />}
         <Readiness label={t("Pods ready")} resource={PODS} snapshot={pods} />
         <Readiness label={t("Deployments ready")} resource={DEPLOYMENTS} snapshot={deployments} />
         <div className={`card stat ${problems ? "error" : isComplete ? "ok" : ""}`}>
@@ -161,35 +162,37 @@ export function OverviewPage(): ReactNode {
         </div>
         {why.data?.cluster && <QuorumStat quorum={why.data.cluster} />}
       </div>
-      <div className="columns">
+      <div className={seesNodes ? "columns" : undefined}>
         <Card title={t("Needs attention")}>
           <Loaded data={why.data} error={why.error}>
             {(report) => <Problems report={report} />}
           </Loaded>
         </Card>
-        <Card title={t("Cluster capacity")}>
-          <Loaded data={nodes.items} error={nodes.error}>
-            {() => (
-              <div className="meters">
-                {meter(t("CPU used"), "cpu", used("cpu"), formatCores)}
-                {meter(
-                  namespace ? t("CPU requested in {namespace}", { namespace }) : t("CPU requested"),
-                  "cpu",
-                  scheduled && sum(scheduled, ({ cpu }) => cpu),
-                  formatCores,
-                )}
-                {meter(t("Memory used"), "memory", used("memory"), formatBytes)}
-                {meter(
-                  namespace ? t("Memory requested in {namespace}", { namespace }) : t("Memory requested"),
-                  "memory",
-                  scheduled && sum(scheduled, ({ memory }) => memory),
-                  formatBytes,
-                )}
-                {meter(t("Pods"), "pods", scheduled?.length, String)}
-              </div>
-            )}
-          </Loaded>
-        </Card>
+        {seesNodes && (
+          <Card title={t("Cluster capacity")}>
+            <Loaded data={nodes.items} error={nodes.error}>
+              {() => (
+                <div className="meters">
+                  {meter(t("CPU used"), "cpu", used("cpu"), formatCores)}
+                  {meter(
+                    namespace ? t("CPU requested in {namespace}", { namespace }) : t("CPU requested"),
+                    "cpu",
+                    scheduled && sum(scheduled, ({ cpu }) => cpu),
+                    formatCores,
+                  )}
+                  {meter(t("Memory used"), "memory", used("memory"), formatBytes)}
+                  {meter(
+                    namespace ? t("Memory requested in {namespace}", { namespace }) : t("Memory requested"),
+                    "memory",
+                    scheduled && sum(scheduled, ({ memory }) => memory),
+                    formatBytes,
+                  )}
+                  {meter(t("Pods"), "pods", scheduled?.length, String)}
+                </div>
+              )}
+            </Loaded>
+          </Card>
+        )}
       </div>
       <Metrics path={namespace ? `namespaces/${encodeURIComponent(namespace)}/pods` : "nodes"} charts={BRIEF_CHARTS} />
       <Card title={t("Recent warnings")}>
