@@ -39,6 +39,8 @@ pub(super) struct Removal {
     pub(super) certificates: Vec<Object>,
     /// The records that outlast `down` go too, and so do an application's settings and images.
     pub(super) is_final: bool,
+    /// The images go even if it is not an application.
+    pub(super) frees_images: bool,
     pub(super) timeout: Option<u16>,
 }
 
@@ -60,7 +62,13 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
         let ids = invocation.select_existing(&cluster, &workloads, &arguments.services)?;
         return remove_services(arguments, &cluster, &workloads, ids, claims).await;
     }
-    let removal = Removal { claims, certificates: Vec::new(), is_final: arguments.volumes, timeout: arguments.timeout };
+    let removal = Removal {
+        claims,
+        certificates: Vec::new(),
+        is_final: arguments.volumes,
+        frees_images: false,
+        timeout: arguments.timeout,
+    };
     remove_project(&cluster, &removal).await
 }
 
@@ -77,8 +85,8 @@ pub(super) async fn remove_project(cluster: &Cluster, removal: &Removal) -> anyh
     let (workloads, claims) = (Vec::from_iter(&workloads), &removal.claims);
     let mut images = BTreeSet::new();
     if removal.is_final {
-        if let Some(application) = &application {
-            images = old_images::built_by(cluster, application).await?;
+        if removal.frees_images || application.is_some() {
+            images = old_images::built_by(cluster, &workloads, application.as_ref()).await?;
         }
         bind_record::delete(cluster).await?;
         pulled::write(cluster, &pulled::Pulled::new()).await?;
@@ -122,10 +130,12 @@ pub(super) async fn remove_project(cluster: &Cluster, removal: &Removal) -> anyh
         cluster.delete(claim).await?;
         eprintln!("volume {}: removed", claim.name());
     }
+    if !images.is_empty()
+        && let Err(error) = old_images::free(cluster, &images).await
+    {
+        eprintln!("warning: cannot delete the project's images: {error:#}");
+    }
     if removal.is_final && application.is_some() {
-        if let Err(error) = old_images::free(cluster, &images).await {
-            eprintln!("warning: cannot delete the application's images: {error:#}");
-        }
         Application::delete(cluster).await?;
     }
     let is_deleted = |name: &str| claims.iter().any(|deleted| deleted.name() == name);

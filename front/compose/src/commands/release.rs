@@ -185,7 +185,7 @@ pub(super) async fn objects_in_namespace(cluster: &Cluster) -> anyhow::Result<Ve
     Ok(objects_in(&cluster.select(Kind::Secret, &params).await?))
 }
 
-fn objects_in(records: &[Object]) -> Vec<Object> {
+pub(super) fn objects_in(records: &[Object]) -> Vec<Object> {
     records.iter().filter_map(|record| decode(record).ok()).flat_map(|release| release.objects).collect()
 }
 

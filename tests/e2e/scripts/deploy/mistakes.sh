@@ -95,6 +95,22 @@ corten app exec web /testbox get http://db:8080/healthz/off
 says 'migrate failed' corten compose rollback
 serves partial
 
+# The volume of a Dockerfile can follow into a Compose file.
+application site site
+echo 'VOLUME /data' >> Dockerfile
+corten deploy --host http://www.example.com
+corten app exec /testbox write /data/row kept
+echo 'services: {web: {build: .}}' > compose.yaml
+fails 'no longer uses the volume site-site-' answer n
+name=$(grep -o 'name: site-[0-9a-f]*' "$said")
+echo "{services: {web: {build: ., volumes: ['data:/data']}}, volumes: {data: {$name}}}" > compose.yaml
+says 'moves from site to web' corten deploy --remove-orphans
+lacks 'no longer uses'
+says kept get http://www.example.com/file/data/row
+corten compose down
+says 'images shop/site-web: removed' corten app remove --yes
+cd ../shop
+
 # Removing staging leaves the images of production.
 says 'kept for another project' corten app remove -p staging --yes
 corten app restart web

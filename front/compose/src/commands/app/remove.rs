@@ -41,5 +41,9 @@ pub(super) async fn run(arguments: &Arguments, app: &App) -> anyhow::Result<()> 
         let secret = cluster.get(Kind::Secret, name).await?;
         certificates.extend(secret.filter(|secret| !secret.annotation(ORDERED_ANNOTATION).is_empty()));
     }
-    down::remove_project(cluster, &down::Removal { claims, certificates, is_final: true, timeout: None }).await
+    down::remove_project(
+        cluster,
+        &down::Removal { claims, certificates, is_final: true, frees_images: true, timeout: None },
+    )
+    .await
 }

@@ -17,9 +17,10 @@ use crate::cluster::{Cluster, concurrently};
 use crate::commands::application::Application;
 use crate::commands::release;
 use crate::commands::up::plan::Plan;
+use crate::commands::up::{build, stored};
 use crate::names;
 use crate::object::{Kind, Object, pods};
-use crate::translate::files::Content;
+use crate::translate::translate;
 
 const DEFAULT_TAG: &str = "latest";
 /// Time for the registry to notice that the workloads are gone.
@@ -56,31 +57,36 @@ fn images(workload: &Object) -> impl Iterator<Item = &str> {
     copies.chain([pods::image(workload)])
 }
 
-/// Returns the names by digest and the tags of the images that the stored releases of an application have built or copied.
+/// Returns the names by digest and the tags of the remote builds and copies of these workloads and the stored releases.
 pub(in crate::commands) async fn built_by(
     cluster: &Cluster,
-    application: &Application,
+    workloads: &[&Object],
+    application: Option<&Application>,
 ) -> anyhow::Result<BTreeSet<(String, String)>> {
-    let records = release::records(cluster).await?;
-    let earlier = Vec::from_iter(records.iter().filter_map(|record| release::decode(record).ok()?.application));
-    let mut found = BTreeSet::new();
-    for definition in earlier.iter().chain([application]).filter_map(|application| application.definition.as_ref()) {
-        let remote =
-            definition.images.values().filter(|it| it.local.as_ref().is_some_and(|it| it.architecture.is_some()));
-        for image in remote {
-            let tag =
-                image.name.rsplit_once(':').map(|(_, tag)| tag).filter(|tag| !tag.contains('/') && !image.is_copy);
-            found.extend(image.pinned().map(|reference| (reference, tag.unwrap_or(DEFAULT_TAG))));
-        }
-        for (_, content) in &definition.files {
-            if let Content::Image(reference) = content {
-                found.insert((reference.clone(), DEFAULT_TAG));
-            }
-        }
-    }
-    // The record could name any repository.
-    found.retain(|(reference, _)| names::repository(reference).starts_with(&format!("{}/", cluster.namespace)));
-    Ok(found.into_iter().map(|(reference, tag)| (reference, tag.to_owned())).collect())
+    let mut earlier = release::objects_in(&release::records(cluster).await?);
+    // After `down`, only the definition is left.
+    let defined = |it: &Application| translate(&it.restore(&[], None)?, &stored::target(&cluster.namespace, it)?);
+    let defined = application.and_then(|application| defined(application).ok());
+    earlier.extend(defined.into_iter().flat_map(|manifests| manifests.workloads).map(|workload| workload.object));
+    let built = workloads.iter().copied().chain(&earlier).flat_map(remote_builds);
+    let own =
+        built.filter(|(reference, _)| names::repository(reference).starts_with(&format!("{}/", cluster.namespace)));
+    Ok(own.map(|(reference, tag)| (reference.to_owned(), tag.to_owned())).collect())
+}
+
+/// Returns the images of a workload that a deployment has pushed under a name of its choosing, each with its tag.
+fn remote_builds(workload: &Object) -> Vec<(&str, &str)> {
+    let (reference, name) = (pods::image(workload), workload.pod_annotation(names::IMAGE));
+    let repository = names::repository(reference);
+    // The files have named a repository of the registry, to which others may push too.
+    let is_chosen = name.split('/').next() == reference.split('/').next();
+    let is_copy =
+        [names::COPIED_IMAGES, names::PREVIEW_IMAGES].iter().any(|it| repository.split('/').nth(1) == Some(it));
+    let tag = name.rsplit_once(':').map(|(_, tag)| tag).filter(|tag| !tag.contains('/') && !is_copy);
+    let own = (!name.is_empty() && !is_chosen && build::architecture(workload).is_some()).then_some(reference);
+    let files =
+        images(workload).filter(|image| *image != reference && image.contains("-files-") && image.contains('@'));
+    files.map(|image| (image, DEFAULT_TAG)).chain(own.map(|image| (image, tag.unwrap_or(DEFAULT_TAG)))).collect()
 }
 
 /// Deletes the images of a project that has been removed, except those that another project runs or can return to.
@@ -140,5 +146,30 @@ async fn request(cluster: &Cluster, parameter: &str, repository: &str, kept: &BT
     match results.iter().find_map(|pruned| pruned.error.as_ref()) {
         Some(error) => bail!("{error}"),
         None => Ok(results.iter().map(|pruned| pruned.in_use).sum()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_what_a_deployment_has_pushed_is_freed() {
+        for (name, repository, architecture, expected) in [
+            ("shop-web", "shop-web", Some("amd64"), Some("latest")),
+            ("registry.test:5000/app:2", "registry.test_5000/app", Some("amd64"), Some("2")),
+            ("postgres:17", "corten-copies/shop-db", Some("amd64"), Some("latest")),
+            ("server:6443/shop/pushed:1", "pushed", Some("amd64"), None),
+            ("built-on-a-node", "other", None, None),
+        ] {
+            let container = json!({"image": format!("server:6443/shop/{repository}@sha256:1")});
+            let selector = architecture.map(|architecture| json!({names::ARCHITECTURE: architecture}));
+            let spec = json!({"nodeSelector": selector, "containers": [container]});
+            let pod =
+                Object::new(json!({"kind": "Pod", "metadata": {"annotations": {names::IMAGE: name}}, "spec": spec}));
+            assert_eq!(remote_builds(&pod.unwrap()).first().map(|(_, tag)| *tag), expected, "{name}");
+        }
     }
 }

@@ -22,6 +22,8 @@ pub(super) struct Review<'a> {
     pub(super) previous: Option<&'a Definition>,
     pub(super) repository: Option<String>,
     pub(super) author: &'a str,
+    /// What the names of the project's objects start with.
+    pub(super) prefix: &'a str,
     pub(super) removes_orphans: bool,
 }
 
@@ -115,7 +117,8 @@ impl Review<'_> {
         }
         let is_own = |claim: &&str| self.existing.iter().any(|it| it.kind() == Kind::Claim && it.name() == *claim);
         found.extend(unmounted.into_iter().filter(is_own).map(|claim| {
-            format!("no longer uses the volume {claim}, which is kept; a volume with that `name` mounts its data")
+            let name = claim.strip_prefix(self.prefix).unwrap_or(claim);
+            format!("no longer uses the volume {claim}, which is kept; a volume with `name: {name}` mounts its data")
         }));
     }
 }
@@ -165,7 +168,16 @@ mod tests {
         };
         let (existing, (project, draft)) = (Vec::from_iter(convert(old).1.objects().cloned()), convert(new));
         let (project, draft, existing) = (&project, &draft, &existing[..]);
-        let review = Review { project, draft, existing, previous: None, repository: None, author: "", removes_orphans };
+        let review = Review {
+            project,
+            draft,
+            existing,
+            previous: None,
+            repository: None,
+            author: "",
+            prefix: "",
+            removes_orphans,
+        };
         let short = |text: &String| text.split([';', ',']).next().unwrap().to_owned();
         Vec::from_iter(review.consequences().iter().map(short)).join("|")
     }

@@ -169,7 +169,9 @@ impl<'a> Sites<'a> {
                 .filter_map(|it| it.to_str().ok()?.split(';').next()?.split_once('='));
             cookies.extend(set.map(|(name, value)| (name.to_owned(), value.to_owned())));
             let next = headers.get(LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
-            let is_ours = |next: &Url| self.all().iter().any(|site| next.host_str() == Some(&site.host));
+            // Another port is not the proxy's.
+            let is_ours =
+                |next: &Url| next.port().is_none() && self.all().iter().any(|site| next.host_str() == Some(&site.host));
             if let Some(next) = next.filter(|next| status.is_redirection() && is_ours(next)) {
                 url = next;
                 continue;

@@ -133,6 +133,7 @@ impl Update<'_> {
                     previous: self.previous.definition.as_ref(),
                     repository: review::repository(&project.directory),
                     author: cluster.user().await,
+                    prefix: &cluster.scope.record(""),
                     removes_orphans: remove_orphans,
                 };
                 review::confirm(&review.consequences(), is_confirmed).await?;

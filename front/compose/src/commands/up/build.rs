@@ -103,7 +103,7 @@ pub(in crate::commands) fn request(project: &Project, name: &str, live: &[Object
 }
 
 /// Returns the only architecture on which a workload runs, if there is one.
-pub(super) fn architecture(workload: &Object) -> Option<&str> {
+pub(in crate::commands) fn architecture(workload: &Object) -> Option<&str> {
     workload.pod_spec().node_selector.as_ref()?.get(names::ARCHITECTURE).map(String::as_str)
 }
 

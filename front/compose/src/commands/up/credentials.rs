@@ -49,7 +49,24 @@ impl Credentials {
         registries: &dyn Registries,
         workloads: impl Iterator<Item = &mut Workload>,
     ) -> anyhow::Result<Self> {
-        let workloads: Vec<_> = workloads.collect();
+        Self::collect_with(cluster, registries, workloads.collect(), login).await
+    }
+
+    /// Like [`Self::collect`], but this user's credentials stay on this machine.
+    pub(super) async fn keep(
+        cluster: &Cluster,
+        registries: &dyn Registries,
+        workloads: impl Iterator<Item = &mut Workload>,
+    ) -> anyhow::Result<Self> {
+        Self::collect_with(cluster, registries, workloads.collect(), |_| None).await
+    }
+
+    async fn collect_with(
+        cluster: &Cluster,
+        registries: &dyn Registries,
+        workloads: Vec<&mut Workload>,
+        login: fn(&str) -> Option<Value>,
+    ) -> anyhow::Result<Self> {
         let stored = if workloads.is_empty() { Map::new() } else { read(cluster).await? };
         let mut credentials = Self { stored, added: Map::new() };
         let mut asked = BTreeSet::new();

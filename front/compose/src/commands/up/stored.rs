@@ -86,7 +86,7 @@ impl Plan {
             binds::keep_types(&mut workload.object, live.iter().find(|old| old.name() == workload.id))?;
         }
         let external = manifests.workloads.iter_mut().chain(&mut one_off).filter(|it| !image(it).is_internal);
-        let credentials = Credentials::collect(&cluster, &*connection.registries, external).await?;
+        let credentials = Credentials::keep(&cluster, &*connection.registries, external).await?;
         let mut restarts = Restarts::new();
         revision::align(&mut manifests.workloads, &live, &parts, &mut restarts)?;
         let images = manifests.workloads.iter().map(|workload| (workload.name.clone(), image(workload))).collect();

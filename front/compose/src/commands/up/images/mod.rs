@@ -75,8 +75,8 @@ enum Policy {
 #[serde(default, rename_all = "camelCase")]
 pub(in crate::commands) struct Image {
     /// Its name in the Compose file.
-    pub(in crate::commands) name: String,
-    pub(in crate::commands) local: Option<LocalImage>,
+    name: String,
+    pub(super) local: Option<LocalImage>,
     /// Those of an image that is not local.
     settings: Option<settings::Settings>,
     /// Its name by digest in its registry.
@@ -88,7 +88,7 @@ pub(in crate::commands) struct Image {
     /// `--pull never` applies, and the command cannot look for the image.
     must_be_present: bool,
     /// It is a copy, in the cluster's registry, of the image in another.
-    pub(in crate::commands) is_copy: bool,
+    is_copy: bool,
     /// The name by digest of that original, if it is known.
     source: Option<String>,
     /// A dry run has skipped its build.
@@ -98,7 +98,7 @@ pub(in crate::commands) struct Image {
 
 impl Image {
     /// Returns its name by digest, if it was built, copied or imported.
-    pub(in crate::commands) fn pinned(&self) -> Option<String> {
+    fn pinned(&self) -> Option<String> {
         self.local.as_ref()?.pinned.clone()
     }
 
