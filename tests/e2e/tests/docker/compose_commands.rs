@@ -166,8 +166,8 @@ fn a_private_image_of_an_application_needs_its_registry_only_once() -> Result<()
 
         push localhost:5000/app:latest 2
         says 'app: unchanged' deploy
-        c pull
         same "$(c run --rm -T app sh -c 'echo $VERSION')" 1
+        c pull
         deploy
         same "$(versions app)" '2 2'
         docker logout localhost:5000
@@ -556,8 +556,8 @@ FILE
         same "$(k get ingress web-ingress -o jsonpath={.spec.rules[0].host}) $(k get pvc -o name | wc -l)" 'one.test 2'
         fails 'no previous release' c rollback
 
-        for PASSWORD in a b c d e; do c -f away.yaml up --wait db; done
-        same "$(k get secrets -o name | grep -c compose-release)" 3
+        for PASSWORD in a b c d e f; do c -f away.yaml up --wait db; done
+        same "$(k get secrets -o name | grep -c compose-release)" 5
         c down -v
         same "$(kubectl get namespace demo --ignore-not-found)" ''
         "#,

@@ -217,8 +217,9 @@ impl<'a> Resolver<'a> {
                 image.clone().keeping(deployed.filter(|_| self.connection.images.is_none()))
             } else if selected.iter().any(|other| other == service) {
                 let policy = policy(node, options.pull)?;
-                // The tag may have moved since the release.
-                if self.is_one_off && !options.renews() && deployed.is_some() && self.connection.images.is_none() {
+                // The tag may have moved since the release. After a pull, a migration is meant to use the new image.
+                let keeps_release = self.is_one_off && self.released.is_some() && self.connection.images.is_none();
+                if keeps_release && deployed.is_some() && policy != Policy::Always && !self.pulled.contains_key(&name) {
                     let image = Image { reference: deployed.map(str::to_owned), ..Image::default() };
                     self.fresh.insert(name.clone(), image);
                 }
