@@ -204,6 +204,13 @@ views! {
     }
 }
 
+impl<'a> Workload<'a> {
+    /// Returns the pod template, which a CronJob has in that of its Jobs.
+    pub(crate) fn pod(self) -> Pod<'a> {
+        if self.job_template().0.is_null() { self.template() } else { self.job_template() }
+    }
+}
+
 impl Source<'_> {
     /// Whether it is of this type, such as `nfs`.
     pub(crate) fn is(self, type_: &str) -> bool {

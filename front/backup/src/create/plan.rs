@@ -98,8 +98,10 @@ impl Plan {
                 binds.entry(key).or_insert((project.to_owned(), is_used));
             }
         };
-        for workload in objects.list("deployments").chain(objects.list("jobs")).filter(is_compose) {
-            let (template, project) = (Workload(&workload).template(), namespace(&workload));
+        for workload in
+            ["deployments", "jobs", "cronjobs"].into_iter().flat_map(|it| objects.list(it)).filter(is_compose)
+        {
+            let (template, project) = (Workload(&workload).pod(), namespace(&workload));
             for volume in template.volumes() {
                 let Some(path) = volume.host_path() else { continue };
                 if excludes(template, volume) || is_namespace_excluded(objects, project) {
@@ -281,15 +283,18 @@ mod tests {
         let template = json!({"metadata": {"annotations": {EXCLUDES_ANNOTATION: "/in/srv/media"}}, "spec": spec});
         let metadata =
             json!({"name": "web", "namespace": "p", "labels": {"app.kubernetes.io/managed-by": "corten-compose"}});
-        check(
-            json!([{"kind": "deployments", "metadata": metadata, "spec": {"template": template}}]),
-            &["/nodes/a/bind-mounts/etc/letsencrypt Missing", "/nodes/a/bind-mounts/srv/app Missing"],
-            &[
-                "bind mount / in p: it belongs to the machine",
-                "bind mount /etc/localtime in p: it belongs to the machine",
-                "bind mount /run/x.sock in p: it belongs to the machine",
-                "bind mount /srv/media in p: it is excluded",
-            ],
-        );
+        let spec = json!({"template": template});
+        for (kind, spec) in [("deployments", spec.clone()), ("cronjobs", json!({"jobTemplate": {"spec": spec}}))] {
+            check(
+                json!([{"kind": kind, "metadata": metadata, "spec": spec}]),
+                &["/nodes/a/bind-mounts/etc/letsencrypt Missing", "/nodes/a/bind-mounts/srv/app Missing"],
+                &[
+                    "bind mount / in p: it belongs to the machine",
+                    "bind mount /etc/localtime in p: it belongs to the machine",
+                    "bind mount /run/x.sock in p: it belongs to the machine",
+                    "bind mount /srv/media in p: it is excluded",
+                ],
+            );
+        }
     }
 }

@@ -98,16 +98,19 @@ impl Prepared {
     }
 }
 
+/// The label with which the records of `corten deploy` name their project.
+const APPLICATION_LABEL: &str = "compose.corten.dev/application";
+
 /// Makes the labels and selectors of a compose project name another one.
 pub(super) fn rename_project(value: &mut Value, from: &str, to: &str) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| rename_project(item, from, to)),
         Value::Object(fields) => {
-            fields
-                .get_mut(COMPOSE_PROJECT_LABEL)
-                .into_iter()
-                .filter(|project| *project == from)
-                .for_each(|project| *project = json!(to));
+            for label in [COMPOSE_PROJECT_LABEL, APPLICATION_LABEL] {
+                if let Some(project) = fields.get_mut(label).filter(|project| *project == from) {
+                    *project = json!(to);
+                }
+            }
             fields.values_mut().for_each(|field| rename_project(field, from, to));
         }
         _ => {}

@@ -45,7 +45,7 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
         }
         true
     });
-    for resource in ["deployments", "replicasets", "jobs", "configmaps"] {
+    for resource in ["deployments", "replicasets", "jobs", "cronjobs", "configmaps"] {
         edit(resource, &|object| {
             repin(object, &hostnames, &hostname);
             true
@@ -62,8 +62,10 @@ pub(super) fn edits(objects: &Objects, gone: &BTreeSet<&str>, node: &str, lost: 
 /// Ties a compose service, or the record of a removed one, to the node that has its bind mounts now.
 pub(super) fn repin(object: &mut Value, from: &BTreeSet<String>, to: &str) {
     if is_compose(object) {
-        if from.contains(Workload(object).template().pinned_hostname()) {
-            object["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL] = json!(to);
+        if from.contains(Workload(object).pod().pinned_hostname()) {
+            let is_scheduled = object["spec"].get("jobTemplate").is_some();
+            let owner = if is_scheduled { &mut object["spec"]["jobTemplate"] } else { object };
+            owner["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL] = json!(to);
         }
     } else if name(object) == BIND_RECORD {
         for entry in

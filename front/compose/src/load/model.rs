@@ -28,7 +28,7 @@ const TEMPLATES: [(&str, &[&str]); 6] = [
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Model {
-    name: String,
+    pub(crate) name: String,
     document: Json,
     profiles: Vec<String>,
     /// The Compose files, by their paths in the project.

@@ -85,6 +85,11 @@ pub(crate) fn image(pod: &Object) -> &str {
     text(&pod.container().image)
 }
 
+/// Returns the images of a pod or workload: those of its volumes, and that of its container.
+pub(crate) fn images(pod: &Object) -> impl Iterator<Item = &str> {
+    volumes(pod).filter_map(|volume| volume.image.as_ref()?.reference.as_deref()).chain([image(pod)])
+}
+
 /// Returns the ID of the image that the container runs.
 pub(crate) fn image_id(pod: &Object) -> &str {
     status(pod).map_or("", |status| &status.image_id)

@@ -108,9 +108,16 @@ impl Application {
         let name = cluster.scope.record(NAME);
         let Some(secret) = cluster.get(Kind::Secret, &name).await? else { return Ok(None) };
         let owner = secret.label(names::APPLICATION);
-        ensure!(owner == cluster.project, "Secret {name} is not part of the project: choose another name with -p");
-        let application: Self = packed::decode(secret.secret_data(KEY), VERSION)
+        ensure!(
+            owner == cluster.project || !cluster.scope.is_shared(),
+            "Secret {name} is not part of the project: choose another name with -p"
+        );
+        let mut application: Self = packed::decode(secret.secret_data(KEY), VERSION)
             .with_context(|| format!("cannot read the application in Secret {name}"))?;
+        // A backup has been restored into another namespace. The variables fit the data, but the rest is the original's.
+        if application.definition.take_if(|it| names::label_value(&it.model.name) != cluster.project).is_some() {
+            application.settings.hosts.clear();
+        }
         Ok(Some(Self { resource_version: secret.metadata().resource_version.clone(), ..application }))
     }
 

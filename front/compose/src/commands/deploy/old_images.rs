@@ -42,7 +42,7 @@ pub(super) async fn prune(plan: &Plan) -> anyhow::Result<()> {
     }
     let catalog = cluster.read::<Repositories<String>>("/v2/_catalog");
     let (releases, catalog) = tokio::try_join!(release::objects_in_namespace(cluster), catalog)?;
-    let kept: BTreeSet<&str> = releases.iter().flat_map(images).collect();
+    let kept: BTreeSet<&str> = releases.iter().flat_map(pods::images).collect();
     let release = async |repository: &&str| match repository.starts_with(&directory) {
         true => delete(cluster, repository, DEFAULT_TAG).await,
         false => request(cluster, "replacedIn", repository, &kept).await.map(drop),
@@ -50,11 +50,6 @@ pub(super) async fn prune(plan: &Plan) -> anyhow::Result<()> {
     concurrently(built.iter().map(release)).await?;
     let previews = catalog.repositories.iter().flatten().filter(|name| name.starts_with(&directory));
     concurrently(previews.map(|repository| request(cluster, "prefix", repository, &kept))).await.map(drop)
-}
-
-fn images(workload: &Object) -> impl Iterator<Item = &str> {
-    let copies = pods::volumes(workload).filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
-    copies.chain([pods::image(workload)])
 }
 
 /// Returns the names by digest and the tags of the remote builds and copies of these workloads and the stored releases.
@@ -85,7 +80,7 @@ fn remote_builds(workload: &Object) -> Vec<(&str, &str)> {
     let tag = name.rsplit_once(':').map(|(_, tag)| tag).filter(|tag| !tag.contains('/') && !is_copy);
     let own = (!name.is_empty() && !is_chosen && build::architecture(workload).is_some()).then_some(reference);
     let files =
-        images(workload).filter(|image| *image != reference && image.contains("-files-") && image.contains('@'));
+        pods::images(workload).filter(|image| *image != reference && image.contains("-files-") && image.contains('@'));
     files.map(|image| (image, DEFAULT_TAG)).chain(own.map(|image| (image, tag.unwrap_or(DEFAULT_TAG)))).collect()
 }
 
@@ -95,7 +90,7 @@ pub(in crate::commands) async fn free(cluster: &Cluster, built: &BTreeSet<(Strin
     for kind in Kind::WORKLOADS {
         others.extend(cluster.select(kind, &ListParams::default()).await?);
     }
-    let kept: BTreeSet<&str> = others.iter().flat_map(images).collect();
+    let kept: BTreeSet<&str> = others.iter().flat_map(pods::images).collect();
     let is_shared = |repository: &str| kept.iter().any(|image| names::repository(image) == repository);
     for (reference, tag) in built.iter().filter(|(reference, _)| !is_shared(names::repository(reference))) {
         let repository = names::repository(reference);

@@ -125,7 +125,8 @@ impl Plan {
             nodes(&cluster, connection),
             Resolver::new(project, &cluster, connection, request.is_dry_run),
         )?;
-        let definition = request.application.and_then(|application| application.definition.as_ref());
+        let current = request.application.map(|application| application.following(&live));
+        let definition = current.as_ref().and_then(|application| application.definition.as_ref());
         (resolver.released, resolver.is_one_off) = (definition.map(|it| &it.images), request.is_one_off);
         let mut target = target(&cluster, connection, request, &nodes);
         target.observe(&nodes, &live, &ingresses);

@@ -16,7 +16,9 @@ use crate::cluster::Cluster;
 use crate::commands::application::{Application, Definition};
 use crate::commands::{Connection, live, warn};
 use crate::load::Project;
-use crate::object::{Kind, Object};
+use crate::names;
+use crate::object::{Kind, Object, pods};
+use crate::translate::files::Content;
 use crate::translate::{Manifests, Target, Workload, translate};
 
 /// What to do with a stored release.
@@ -35,7 +37,7 @@ impl Plan {
         cluster: Cluster,
         connection: &Connection,
     ) -> anyhow::Result<Self> {
-        let definition = application.definition()?;
+        application.definition()?;
         let (live, parts, ingresses, nodes) = tokio::try_join!(
             cluster.list(&Kind::WORKLOADS),
             cluster.list(&[Kind::Pod, Kind::ReplicaSet]),
@@ -43,6 +45,8 @@ impl Plan {
             plan::nodes(&cluster, connection),
         )?;
         ensure!(!live.is_empty(), "{} is not running: run `corten deploy`", cluster.project);
+        let application = &application.following(&live);
+        let definition = application.definition()?;
         let translate = |application: &Application, project: &Project| {
             let mut target = target(&cluster.namespace, application)?;
             target.observe(&nodes, &live, &ingresses);
@@ -54,7 +58,7 @@ impl Plan {
         let is_running = |job: &Workload| live.iter().any(|old| old.name() == job.id && !live::has_finished(old, []));
         let (mut manifests, target) = match purpose {
             Purpose::Update(previous) => {
-                let project = application.restore(&[], None)?;
+                let (project, previous) = (application.restore(&[], None)?, &previous.following(&live));
                 let (mut manifests, target) = translate(application, &project)?;
                 let before = previous.restore(&[], None).and_then(|project| translate(previous, &project)).ok();
                 let known = before.as_ref().map_or(&[][..], |(before, _)| &before.warnings);
@@ -113,6 +117,40 @@ pub(in crate::commands) fn target(namespace: &str, application: &Application) ->
     target.docker_socket.sources.clone_from(&definition.docker_sockets);
     definition.images.iter().for_each(|(service, image)| image.add_to(service, &mut target));
     Ok(target)
+}
+
+impl Application {
+    /// Returns a copy whose definition has the node and the names of images that the `live` workloads have. A restore
+    /// changes these in the workloads.
+    pub(super) fn following(&self, live: &[Object]) -> Self {
+        let mut application = self.clone();
+        let Some(definition) = &mut application.definition else { return application };
+        let named = Vec::from_iter(live.iter().flat_map(pods::images));
+        let follow = |reference: &mut String| {
+            let digest = |name: &str| name.split_once('@').map(|(_, digest)| digest.to_owned());
+            // Two services may have built the same image.
+            let base = |name: &str| names::repository(name).rsplit('/').next().map(str::to_owned);
+            let is_same = |name: &&&str| {
+                digest(name).is_some() && (digest(name), base(name)) == (digest(reference), base(reference))
+            };
+            if let Some(name) = named.iter().find(is_same).filter(|_| !named.contains(&reference.as_str())) {
+                *reference = (*name).to_owned();
+            }
+        };
+        definition.images.values_mut().filter_map(|image| image.local.as_mut()?.pinned.as_mut()).for_each(follow);
+        for (_, content) in &mut definition.files {
+            if let Content::Image(reference) = content {
+                follow(reference);
+            }
+        }
+        let nodes = Vec::from_iter(live.iter().map(binds::node).filter(|node| !node.is_empty()));
+        if let Some((node, first)) =
+            definition.node.as_mut().zip(nodes.first()).filter(|(it, _)| !nodes.contains(&it.as_str()))
+        {
+            *node = (*first).to_owned();
+        }
+        application
+    }
 }
 
 impl Definition {

@@ -75,7 +75,16 @@ fn a_pruned_release_returns_on_three_servers_and_on_another_cluster() {
         manifest(other, "get", &image).fail().context("an unrelated namespace has got the image")?;
         let output = repository.backup(other, RESTORE).run()?;
         ensure!(output.contains("is renamed to localhost:6443/demo/"), "{output}");
-        runs(other, NAMESPACE, "web", "v1")
+        runs(other, NAMESPACE, "web", "v1")?;
+
+        // The stored release has the image's former name, and that of the copy is the original's.
+        let restored = image_of_web(other)?;
+        corten(other, "app -p demo env set A=1 --no-check").timeout(6 * TIMEOUT).run()?;
+        assert_eq!(image_of_web(other)?, restored);
+        runs(other, NAMESPACE, "web", "v1")?;
+        let refusal = corten(other, "app -p copy env set A=1").fail()?;
+        ensure!(refusal.contains("run `corten deploy` once"), "{refusal}");
+        corten(other, "app -p copy remove --yes").timeout(6 * TIMEOUT).run().map(drop)
     });
 }
 
