@@ -130,7 +130,9 @@ pub fn run(arguments: &Arguments, host: &dyn Host) -> anyhow::Result<ExitCode> {
         if let Command::List(format) = &arguments.command {
             return list::run(format.output, &invocation).await.map(|()| ExitCode::SUCCESS);
         }
-        let app = &Box::pin(App::find(&invocation)).await?;
+        let rolls_out =
+            matches!(arguments.command, Command::Env(_) | Command::Host(_) | Command::Scale(_) | Command::Rollback(_));
+        let app = &Box::pin(App::find(&invocation, rolls_out)).await?;
         let (cluster, connection) = (&app.cluster, &app.connection);
         if !matches!(arguments.command, Command::Env(_) | Command::Host(_) | Command::Remove(_)) {
             app.require_deployed()?;
@@ -190,10 +192,14 @@ struct App {
 }
 
 impl App {
-    async fn find(invocation: &Invocation<'_>) -> anyhow::Result<Self> {
+    async fn find(invocation: &Invocation<'_>, rolls_out: bool) -> anyhow::Result<Self> {
         let is_named = load::project_name(invocation.options, &invocation.environment).is_ok();
         let name = invocation.application_name().context("name the application with -p")?;
-        let (cluster, connection) = invocation.connect_to(&name).await?;
+        let connection = invocation.host.connect().await?;
+        if rolls_out {
+            super::deploy::open_spare_connections(&connection);
+        }
+        let cluster = Cluster::locate(&connection.api, &name, invocation.options.namespace.as_deref()).await?;
         Ok(Self { objects: live::objects(&cluster).await?, cluster, connection, is_named })
     }
 

@@ -163,9 +163,7 @@ async fn locate(arguments: &Arguments, connection: &Connection, project: &str) -
     let client = &connection.api.client;
     // A preview cannot own a namespace.
     let namespace = arguments.project.namespace.as_deref().or(arguments.ttl.map(|_| client.default_namespace()));
-    for client in std::iter::repeat_n(client.clone(), SPARE_CONNECTIONS) {
-        tokio::spawn(async move { client.apiserver_version().await.ok() });
-    }
+    open_spare_connections(connection);
     if arguments.ttl.is_some() && arguments.project.namespace.is_none() {
         // Otherwise `compose -p NAME down -v` would remove that project in place of the preview.
         let usual = Cluster::locate(&connection.api, project, None).await?;
@@ -176,6 +174,13 @@ async fn locate(arguments: &Arguments, connection: &Connection, project: &str) -
         );
     }
     Cluster::locate(&connection.api, project, namespace).await
+}
+
+/// Opens [`SPARE_CONNECTIONS`] in the background.
+pub(super) fn open_spare_connections(connection: &Connection) {
+    for client in std::iter::repeat_n(connection.api.client.clone(), SPARE_CONNECTIONS) {
+        tokio::spawn(async move { client.apiserver_version().await.ok() });
+    }
 }
 
 /// Returns a command of `corten app` for the project.

@@ -159,7 +159,7 @@ impl Update<'_> {
     ) -> anyhow::Result<()> {
         let changes_only_workloads = plan.changes_only_workloads(existing);
         if changes_only_workloads {
-            plan.admit_workloads().await?;
+            plan.admit_workloads(existing).await?;
         } else {
             interruptible(signals, Box::pin(plan.admit())).await?;
         }

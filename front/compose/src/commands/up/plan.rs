@@ -306,15 +306,15 @@ impl Plan {
         concurrently(self.manifests.shared.iter().map(|object| self.cluster.apply(object))).await.map(drop)
     }
 
-    /// Returns whether the workloads exist, and all that they need is among the `existing` objects of the project.
+    /// Returns whether the workloads exist, and all that they need but Secrets is among the `existing` objects.
     pub(in crate::commands) fn changes_only_workloads(&self, existing: &[Object]) -> bool {
-        let is_present = |wanted: &Object| {
-            let is_same = |live: &&Object| live.kind() == wanted.kind() && live.name() == wanted.name();
-            let found = existing.iter().find(is_same).filter(|live| !live.is_terminating());
-            found.is_some_and(|live| {
+        let is_present = |wanted: &Object| match find(existing, wanted) {
+            // A new one has a new name, so it affects no running pod.
+            None => wanted.kind() == Kind::Secret,
+            Some(live) => {
                 live.is_workload()
                     || (contains(live.json(), wanted.json()) && !preflight::needs_recreation(live, wanted))
-            })
+            }
         };
         self.removed.is_empty()
             && self.copies.is_empty()
@@ -325,7 +325,16 @@ impl Plan {
     }
 
     /// Takes the place of [`Self::admit`] if the plan [changes only workloads](Self::changes_only_workloads).
-    pub(in crate::commands) async fn admit_workloads(&self) -> anyhow::Result<()> {
+    pub(in crate::commands) async fn admit_workloads(&self, existing: &[Object]) -> anyhow::Result<()> {
+        let added = self.manifests.shared.iter().filter(|wanted| find(existing, wanted).is_none());
+        let create = async |secret: &Object| {
+            self.cluster.get_own(secret.kind(), secret.name()).await?;
+            self.cluster.apply(secret).await
+        };
+        tokio::try_join!(concurrently(added.map(create)), self.validate_workloads()).map(drop)
+    }
+
+    async fn validate_workloads(&self) -> anyhow::Result<()> {
         let is_changed = |workload: &&Workload| self.live.iter().all(|old| live::revision(old) != workload.revision);
         let changed: Vec<&Workload> = self.manifests.workloads.iter().filter(is_changed).collect();
         // The refusal of a single rolling update leaves everything as it is.
@@ -382,6 +391,11 @@ impl Plan {
     pub(super) fn is_unchecked(&self, workload: &Workload) -> bool {
         !self.is_stored && self.images[&workload.name].is_unchecked() && !pods::image(&workload.object).contains('@')
     }
+}
+
+/// Returns the object that has the kind and name of a wanted one, unless it is being deleted.
+fn find<'a>(existing: &'a [Object], wanted: &Object) -> Option<&'a Object> {
+    existing.iter().find(|live| live.kind() == wanted.kind() && live.name() == wanted.name() && !live.is_terminating())
 }
 
 /// Returns whether a service exists and has not been stopped.

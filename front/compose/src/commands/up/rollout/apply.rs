@@ -113,13 +113,14 @@ impl<'a> Rollout<'a> {
     async fn apply_network(&self, id: &str, objects: impl Iterator<Item = &Object>, hold: bool) -> anyhow::Result<()> {
         let current = self.watcher.objects(Kind::Pod).filter(|pod| pods::belongs_to(pod, id));
         let replaced = current.filter(|pod| !pods::has_ended(pod)).map(Object::name).collect::<Vec<_>>().join(",");
-        for object in objects {
-            let mut object = object.clone();
-            if hold && object.kind() == Kind::Service {
-                object = object.annotated(REPLACED_PODS_ANNOTATION, &replaced)?;
-            }
-            self.replace(&object).await?;
-        }
+        let (services, others): (Vec<&Object>, Vec<&Object>) = objects.partition(|it| it.kind() == Kind::Service);
+        let apply_service = async |service: &Object| match hold {
+            true => self.replace(&service.annotated(REPLACED_PODS_ANNOTATION, &replaced)?).await,
+            false => self.replace(service).await,
+        };
+        // An Ingress needs its Service first.
+        concurrently(services.into_iter().map(apply_service)).await?;
+        concurrently(others.into_iter().map(|object| self.replace(object))).await?;
         if hold {
             tokio::time::sleep(HOLD_DELAY).await;
         }
