@@ -1,4 +1,4 @@
-//! What a caller can ask for, and the command line that does it.
+//! The actions that a caller can request, and the command line of each.
 
 use serde::Deserialize;
 

@@ -25,7 +25,7 @@ const RESOLVER_FILES: [&str; 2] = ["/etc/hosts", "/etc/resolv.conf"];
 /// One of the places in which TLS clients look for CA certificates.
 const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// What the server writes to the child's standard input.
+/// The message that the server writes to the child's standard input.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Input {
     arguments: Vec<String>,

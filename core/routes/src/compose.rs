@@ -1,4 +1,4 @@
-//! What a proxy needs to know about the service of a compose project, to hide its updates from clients.
+//! The settings of a compose service that let a proxy hide the service's updates from clients.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

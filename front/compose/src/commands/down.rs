@@ -33,7 +33,7 @@ pub(super) struct Arguments {
     services: Vec<String>,
 }
 
-/// What goes with the services of a project.
+/// The options for removing the services of a project.
 pub(super) struct Removal {
     pub(super) claims: Vec<Object>,
     pub(super) certificates: Vec<Object>,

@@ -29,7 +29,7 @@ pub(super) struct Arguments {
     wait_timeout: Option<u32>,
 }
 
-/// What happens to the Jobs that services wait for. An old migration may refuse the new schema, or undo it.
+/// The policy for the Jobs that services wait for. An old migration may refuse the new schema, or undo it.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Jobs {
     /// Run them; a failure is a warning

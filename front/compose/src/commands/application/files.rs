@@ -83,7 +83,7 @@ fn is_inside(name: &str) -> bool {
     name != "-" && Path::new(name).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }
 
-/// What to load.
+/// The parameters for loading a project.
 pub(in crate::commands) struct Request<'a> {
     pub(in crate::commands) options: &'a load::Options,
     pub(in crate::commands) environment: &'a Environment,

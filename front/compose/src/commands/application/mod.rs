@@ -1,4 +1,4 @@
-//! What the cluster remembers of a project that `deploy` has made an application.
+//! The stored record of an application, which is a project that `deploy` has deployed.
 //!
 //! Its record is a Secret with the settings, which last from one deployment to the next, and the definition of the
 //! current release, from which `corten app` makes the next one without the files.

@@ -22,7 +22,7 @@ pub(super) struct Review<'a> {
     pub(super) previous: Option<&'a Definition>,
     pub(super) repository: Option<String>,
     pub(super) author: &'a str,
-    /// What the names of the project's objects start with.
+    /// The prefix of the names of the project's objects.
     pub(super) prefix: &'a str,
     pub(super) removes_orphans: bool,
 }

@@ -25,7 +25,7 @@ pub(in crate::commands) struct Update<'a> {
     /// The record with the new settings, and as it was read.
     pub(in crate::commands) application: &'a Application,
     pub(in crate::commands) previous: &'a Application,
-    /// What the history calls the release.
+    /// The description of the release in the history.
     pub(in crate::commands) summary: &'a str,
     pub(in crate::commands) checks: &'a Checks,
     pub(in crate::commands) cluster: &'a Cluster,

@@ -21,7 +21,7 @@ use crate::object::{Kind, Object, pods};
 use crate::translate::files::Content;
 use crate::translate::{Manifests, Target, Workload, translate};
 
-/// What to do with a stored release.
+/// The operation to perform on a stored release.
 #[derive(Clone, Copy)]
 pub(in crate::commands) enum Purpose<'a> {
     /// Update the services on which the changes since these settings have an effect.
