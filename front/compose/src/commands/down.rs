@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::Context;
 use clap::Args;
 use corten_api::meta::ObjectMeta;
 use kube::api::ListParams;
@@ -50,9 +51,12 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     if arguments.volumes {
         let application = Application::read_if_allowed(&cluster).await?;
         let stored = application.and_then(|application| application.definition).map(|it| it.model.external_volumes());
-        // The files of an application may need variables that only the cluster has.
+        // Files that do not load may declare a volume external, so nothing is deleted then.
         let external = match (load::external_volumes(invocation.options, &invocation.environment), stored) {
-            (in_files, Some(stored)) => [in_files.unwrap_or_default(), stored?].concat(),
+            (in_files, Some(stored)) => {
+                let advice = "no volume was deleted; `corten app remove` removes an application without its files";
+                [in_files.context(advice)?, stored?].concat()
+            }
             (in_files, None) => in_files?,
         };
         claims = own_claims(&cluster, &external).await?;
