@@ -32,6 +32,9 @@ fails 'rolled back to the previous release' corten "${deploy[@]}" --check-path /
 serves two
 
 # A rolling update waits for the room that its old pods make.
+# A file that does not load may declare a volume external.
+echo 'volumes: {data: {external: true}' > ../broken.yaml
+fails 'no volume was deleted' corten compose -p shop -f ../broken.yaml down -v
 corten compose down -v
 quota 150Mi 10
 service 'mem_limit: 50m, deploy: {replicas: 2}'
