@@ -7,14 +7,13 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corten_api::api::core::v1 as core;
+use corten_api::well_known::ACME_DIRECTORY_ANNOTATION;
 use corten_base::Timestamp;
 use corten_client::Key;
 use corten_oidc::{Registration, Remote};
 use corten_routes::{Certificate, IdentityProvider, Passwords};
 use kube::ResourceExt;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
-
-use crate::names::DIRECTORY_ANNOTATION;
 
 /// The most names in one certificate, which is the limit of Let's Encrypt.
 pub(crate) const MAX_NAMES: usize = 100;
@@ -95,7 +94,7 @@ impl Secret {
     pub(crate) fn new(secret: &core::Secret) -> Self {
         Self {
             resource_version: secret.resource_version(),
-            acme_directory: secret.annotations().get(DIRECTORY_ANNOTATION).cloned(),
+            acme_directory: secret.annotations().get(ACME_DIRECTORY_ANNOTATION).cloned(),
             is_from_cert_manager: secret.annotations().contains_key("cert-manager.io/certificate-name"),
             ..Self::with_data(secret.data.iter().flatten().map(|(key, value)| (key, &*value.0)))
         }

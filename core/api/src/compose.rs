@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const SERVICE_LABEL: &str = "compose.corten.dev/service";
 /// Label of the objects of `run`, in place of [`SERVICE_LABEL`].
 pub const ONE_OFF_LABEL: &str = "compose.corten.dev/one-off";
+/// Label of the records of an application, which lack the project's label so that no release of `up` prunes them.
+pub const APPLICATION_LABEL: &str = "compose.corten.dev/application";
 /// Pod annotation with the service's name, if it differs from the workload's.
 pub const SERVICE_NAME_ANNOTATION: &str = "compose.corten.dev/service-name";
 /// Pod annotation with the image's name, if the pod refers to it by digest.

@@ -45,6 +45,8 @@ pub const FINISHED_PODS_ANNOTATION: &str = "corten.dev/finished-pods";
 /// Annotation of a compose Service: the names, separated by commas, of pods that are about to stop. Nodes hold new
 /// connections, and ingress proxies requests, until another pod is ready.
 pub const REPLACED_PODS_ANNOTATION: &str = "compose.corten.dev/replaced-pods";
+/// Annotation of a Secret with a certificate that the cluster has ordered: the URL of the ACME server that issued it.
+pub const ACME_DIRECTORY_ANNOTATION: &str = "ingress.corten.dev/acme-directory";
 /// Condition of a pod with the option `awaitListener`: it listens on a port, or has had its time.
 pub const LISTENING_CONDITION: &str = "corten.dev/Listening";
 /// Annotation of a pod: its node keeps a container's streams for the first client that attaches.

@@ -1,7 +1,7 @@
 //! Labels, annotations and object names.
 
 pub(crate) use corten_api::compose::{
-    IMAGE_ANNOTATION as IMAGE, ONE_OFF_LABEL as ONE_OFF, SERVICE_LABEL as SERVICE,
+    APPLICATION_LABEL as APPLICATION, IMAGE_ANNOTATION as IMAGE, ONE_OFF_LABEL as ONE_OFF, SERVICE_LABEL as SERVICE,
     SERVICE_NAME_ANNOTATION as SERVICE_NAME,
 };
 pub(crate) use corten_api::well_known::{
@@ -23,10 +23,10 @@ pub(crate) const DEPENDENCIES: &str = "compose.corten.dev/dependencies";
 pub(crate) const IMAGE_VOLUMES: &str = "compose.corten.dev/image-volumes";
 /// Workload annotation with the settings that the cluster has read from its image.
 pub(crate) const IMAGE_SETTINGS: &str = "compose.corten.dev/image-settings";
-/// Label of the records of an application, which lack the project's label so that no release of `up` prunes them.
-pub(crate) const APPLICATION: &str = "compose.corten.dev/application";
 /// Annotation of a Job that is not part of the current release, and stays only for its log.
 pub(crate) const ROLLED_BACK: &str = "compose.corten.dev/rolled-back";
+/// Annotation of a claim that the project created. It is `true` while the project's files declare the volume `external`.
+pub(crate) const EXTERNAL: &str = "compose.corten.dev/external";
 /// The volume of a pod that names the Secret with its variables.
 pub(crate) const VARIABLES_VOLUME: &str = "corten-variables";
 /// Prefix of the variables that hold words of a container's commands.

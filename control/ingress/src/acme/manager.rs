@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::well_known::ACME_DIRECTORY_ANNOTATION;
 use corten_base::{Clock, Timestamp};
 use corten_client::Key;
 use corten_routes::Certificate;
@@ -19,7 +20,6 @@ use super::renewal_info::{self, Advice};
 use super::schedule::{Held, Step, View, Wanted};
 use super::state::{Failures, Names, State, VERSION};
 use super::transport::{Http, Transport};
-use crate::names::DIRECTORY_ANNOTATION;
 use crate::plan::{Order, Plan};
 use crate::secret::{Secret, Tls};
 use crate::{REFRESH_INTERVAL, RETRY_DELAY};
@@ -313,7 +313,7 @@ impl<'a> Manager<'a> {
     }
 
     pub(super) fn secret(&self, key: &Key, version: Option<&str>, secret_type: &str, data: &Value) -> Value {
-        let annotations = json!({DIRECTORY_ANNOTATION: self.config.directory.url});
+        let annotations = json!({ACME_DIRECTORY_ANNOTATION: self.config.directory.url});
         let metadata = json!({"name": key.name, "resourceVersion": version, "annotations": annotations});
         json!({"metadata": metadata, "type": secret_type, "stringData": data})
     }

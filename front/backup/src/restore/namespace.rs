@@ -1,5 +1,6 @@
 //! Chooses and prepares the objects that return to a namespace.
 
+use corten_api::compose::APPLICATION_LABEL;
 use corten_api::well_known::{COMPOSE_PROJECT_LABEL, FINISHED_PODS_ANNOTATION};
 use corten_cli::portable;
 use serde_json::{Value, json};
@@ -97,9 +98,6 @@ impl Prepared {
         current["metadata"] = metadata;
     }
 }
-
-/// The label with which the records of `corten deploy` name their project.
-const APPLICATION_LABEL: &str = "compose.corten.dev/application";
 
 /// Makes the labels and selectors of a compose project name another one.
 pub(super) fn rename_project(value: &mut Value, from: &str, to: &str) {

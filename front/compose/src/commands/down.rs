@@ -10,6 +10,7 @@ use kube::api::ListParams;
 use super::application::{Application, history};
 use super::deploy::old_images;
 use super::live::Settings;
+use super::up::claims::is_external;
 use super::up::{prune, pulled};
 use super::{Invocation, bind_record, stop};
 use crate::cluster::Cluster;
@@ -49,16 +50,9 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     let cluster = invocation.cluster().await?;
     let mut claims = Vec::new();
     if arguments.volumes {
-        let application = Application::read_if_allowed(&cluster).await?;
-        let stored = application.and_then(|application| application.definition).map(|it| it.model.external_volumes());
         // Files that do not load may declare a volume external, so nothing is deleted then.
-        let external = match (load::external_volumes(invocation.options, &invocation.environment), stored) {
-            (in_files, Some(stored)) => {
-                let advice = "no volume was deleted; `corten app remove` removes an application without its files";
-                [in_files.context(advice)?, stored?].concat()
-            }
-            (in_files, None) => in_files?,
-        };
+        let external = load::external_volumes(invocation.options, &invocation.environment)
+            .context("no volume was deleted; `corten app remove` removes a project without its files")?;
         claims = own_claims(&cluster, &external).await?;
     }
     if !arguments.services.is_empty() {
@@ -76,9 +70,10 @@ pub(super) async fn run(arguments: &Arguments, invocation: &Invocation<'_>) -> a
     remove_project(&cluster, &removal).await
 }
 
-/// Returns the project's claims. It may have created one before its file declared that volume `external`.
+/// Returns the project's claims, without those that it created before its files declared them `external`.
 pub(super) async fn own_claims(cluster: &Cluster, external: &[(String, load::Node)]) -> anyhow::Result<Vec<Object>> {
     let mut claims = cluster.list(&[Kind::Claim]).await?;
+    claims.retain(|claim| !is_external(claim));
     claims.retain(|claim| external.iter().all(|(key, volume)| claim_name(&cluster.scope, key, volume) != claim.name()));
     Ok(claims)
 }

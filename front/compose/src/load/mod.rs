@@ -178,12 +178,9 @@ pub(crate) fn external_volumes(options: &Options, environment: &Environment) -> 
         Err(error) if error.is::<NoFile>() => return Ok(Vec::new()),
         result => result?,
     };
-    Ok(external_volumes_of(&files::Loader::default().project(&sources, &directory, &variables)?))
-}
-
-fn external_volumes_of(root: &Node) -> Vec<(String, Node)> {
+    let root = files::Loader::default().project(&sources, &directory, &variables)?;
     let external = root.entries("volumes").into_iter().filter(|(_, volume)| volume.flag("external"));
-    external.map(|(key, volume)| (key.to_owned(), volume.clone())).collect()
+    Ok(external.map(|(key, volume)| (key.to_owned(), volume.clone())).collect())
 }
 
 /// Reads a file in the format of `.env`, or standard input for `-`. References to other variables see only the file's.

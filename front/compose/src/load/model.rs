@@ -104,11 +104,6 @@ impl Model {
         self.uses.iter().filter(move |(name, key)| name == variable && !is_kept(key)).map(|(_, key)| key.as_str())
     }
 
-    /// Returns the definitions of the external volumes.
-    pub(crate) fn external_volumes(&self) -> anyhow::Result<Vec<(String, Node)>> {
-        Ok(super::external_volumes_of(&self.root()?))
-    }
-
     fn root(&self) -> anyhow::Result<Node> {
         let source = Source::read(&self.sources.join(", "), &b""[..], &Budget::default())?;
         let root = Node::new(Value::Null, Location { source, line: 0 }).with_json(&self.document);

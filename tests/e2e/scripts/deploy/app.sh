@@ -32,6 +32,10 @@ says 'Release 5: rollback to 1, by dev' app status
 says https://shop.example.com corten app list
 
 fails 'use --yes' app remove
+# Another Ingress shares the certificate.
+k create ingress archive --rule shop.example.com/archive=archive:80,tls=web-tls
+certificate=$(k get secret web-tls -o 'jsonpath={.metadata.uid}')
 says 'images shop/web-web: removed' app remove --yes
+same "$(k get secret web-tls -o 'jsonpath={.metadata.uid}')" "$certificate"
 same "$(manifests shop/web-web)" 0
 soon none all,ingresses,configmaps,networkpolicies web

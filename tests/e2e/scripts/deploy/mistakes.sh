@@ -115,3 +115,17 @@ cd ../shop
 says 'kept for another project' corten app remove -p staging --yes
 corten app restart web
 serves partial
+
+# A removal has no files, but leaves a volume that they have declared external since, until they take that back.
+application blog post
+volume() {
+    echo "{services: {db: {image: 'localhost/testbox:v1', volumes: ['a:/a']}}, volumes: {a: {$1}}}" > compose.yaml
+    corten compose up --wait
+}
+volume ''
+corten compose exec db /testbox write /a/row kept
+volume 'external: true, name: blog-a'
+corten app remove --yes
+volume ''
+says kept corten compose exec db /testbox cat /a/row
+says 'volume blog-a: removed' corten app remove --yes

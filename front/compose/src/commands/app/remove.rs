@@ -1,15 +1,18 @@
 //! `app remove`.
 
+use std::collections::BTreeSet;
+
 use anyhow::ensure;
 use clap::Args;
+use corten_api::well_known::ACME_DIRECTORY_ANNOTATION;
+use kube::api::ListParams;
 
 use super::App;
+use crate::cluster::Cluster;
 use crate::commands::application::Application;
 use crate::commands::down;
+use crate::names;
 use crate::object::{Kind, Object};
-
-/// Annotation of a Secret with a certificate that the cluster has ordered.
-const ORDERED_ANNOTATION: &str = "ingress.corten.dev/acme-directory";
 
 #[derive(Args)]
 pub(super) struct Arguments {
@@ -20,11 +23,8 @@ pub(super) struct Arguments {
 
 pub(super) async fn run(arguments: &Arguments, app: &App) -> anyhow::Result<()> {
     let cluster = &app.cluster;
-    let application = Application::read(cluster).await?;
-    let definition = application.as_ref().and_then(|application| application.definition.as_ref());
-    let external = definition.map(|definition| definition.model.external_volumes()).transpose()?;
-    let claims = down::own_claims(cluster, &external.unwrap_or_default()).await?;
-    if application.is_none() && claims.is_empty() {
+    let claims = down::own_claims(cluster, &[]).await?;
+    if Application::read(cluster).await?.is_none() && claims.is_empty() {
         app.require_deployed()?;
     }
     eprintln!("This removes {} from namespace {}, with its settings and images.", cluster.project, cluster.namespace);
@@ -35,15 +35,26 @@ pub(super) async fn run(arguments: &Arguments, app: &App) -> anyhow::Result<()> 
     }
     ensure!(arguments.yes || corten_cli::confirm("use --yes")?, "nothing was removed");
 
-    let entries = app.objects.iter().flat_map(|object| object.ingress_spec().tls.iter().flatten());
-    let mut certificates = Vec::new();
-    for name in entries.filter_map(|tls| tls.secret_name.as_deref()) {
-        let secret = cluster.get(Kind::Secret, name).await?;
-        certificates.extend(secret.filter(|secret| !secret.annotation(ORDERED_ANNOTATION).is_empty()));
-    }
+    let certificates = own_certificates(cluster).await?;
     down::remove_project(
         cluster,
         &down::Removal { claims, certificates, is_final: true, frees_images: true, timeout: None },
     )
     .await
+}
+
+/// Returns the certificates that the cluster has ordered for the project's Ingresses, and that no other Ingress names.
+async fn own_certificates(cluster: &Cluster) -> anyhow::Result<Vec<Object>> {
+    let ingresses = cluster.select(Kind::Ingress, &ListParams::default()).await?;
+    let named = |is_own: bool| {
+        let chosen = ingresses.iter().filter(|ingress| (ingress.label(names::PROJECT) == cluster.project) == is_own);
+        let entries = chosen.flat_map(|ingress| ingress.ingress_spec().tls.iter().flatten());
+        BTreeSet::from_iter(entries.filter_map(|tls| tls.secret_name.as_deref()))
+    };
+    let mut certificates = Vec::new();
+    for name in &named(true) - &named(false) {
+        let secret = cluster.get(Kind::Secret, name).await?;
+        certificates.extend(secret.filter(|secret| !secret.annotation(ACME_DIRECTORY_ANNOTATION).is_empty()));
+    }
+    Ok(certificates)
 }

@@ -8,6 +8,7 @@ use corten_api::local_volume::bytes;
 use serde_json::json;
 
 use crate::cluster::Cluster;
+use crate::names;
 use crate::object::{Kind, Object, text};
 use crate::translate::{Manifests, STORAGE_KEY};
 
@@ -28,6 +29,11 @@ pub(in crate::commands) async fn align(cluster: &Cluster, manifests: &mut Manife
     Ok(messages)
 }
 
+/// Returns whether the project's last `up` declared a claim `external` that an earlier one created.
+pub(in crate::commands) fn is_external(claim: &Object) -> bool {
+    claim.annotation(names::EXTERNAL) == "true"
+}
+
 fn fit(claim: &Object, live: &Object) -> anyhow::Result<Object> {
     // A request that could not be met may be lowered again.
     let grows = bound_status(live).is_some_and(|status| requested(claim) > size(status.capacity.as_ref()));
@@ -37,6 +43,9 @@ fn fit(claim: &Object, live: &Object) -> anyhow::Result<Object> {
         }
         if let Some(class) = &live.claim_spec().storage_class_name {
             claim["spec"]["storageClassName"] = json!(class);
+        }
+        if is_external(live) {
+            claim["metadata"]["annotations"][names::EXTERNAL] = json!("false");
         }
     })
 }

@@ -11,6 +11,7 @@ use corten_api::well_known::SELECTED_NODE_ANNOTATION;
 use kube::api::ListParams;
 use serde_json::json;
 
+use super::claims::is_external;
 use crate::cluster::{Cluster, Watcher, concurrently, refusals};
 use crate::commands::live::revision;
 use crate::load::Project;
@@ -192,11 +193,16 @@ pub(in crate::commands) async fn admit(
     result
 }
 
+/// Checks that the external objects exist. A claim that the project once created gets a mark, which protects it from
+/// the commands that remove the project without its files.
 async fn check_external(cluster: &Cluster, manifests: &Manifests) -> anyhow::Result<()> {
     for External { kind, name, definition } in &manifests.external {
-        if cluster.get(*kind, name).await?.is_none() {
+        let Some(object) = cluster.get(*kind, name).await? else {
             let message = format!("external {} {name} not found in namespace {}", kind.name(), cluster.namespace);
             return Err(definition.error(message));
+        };
+        if *kind == Kind::Claim && object.label(names::PROJECT) == cluster.project && !is_external(&object) {
+            cluster.merge(&object, &json!({"metadata": {"annotations": {names::EXTERNAL: "true"}}})).await?;
         }
     }
     Ok(())
