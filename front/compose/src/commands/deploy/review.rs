@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::ensure;
 
 use crate::commands::application::Definition;
-use crate::commands::up::prune;
+use crate::commands::up::{claims, prune};
 use crate::load::Project;
 use crate::names;
 use crate::object::{Kind, Object, pods, text};
@@ -43,6 +43,7 @@ impl Review<'_> {
         self.add_hosts(&mut found);
         self.add_ports(&mut found);
         self.add_services(&mut found);
+        self.add_reclaimed_volumes(&mut found);
         found
     }
 
@@ -121,6 +122,14 @@ impl Review<'_> {
             format!("no longer uses the volume {claim}, which is kept; a volume with `name: {name}` mounts its data")
         }));
     }
+
+    fn add_reclaimed_volumes(&self, found: &mut Vec<String>) {
+        let is_owned = |name: &&str| self.draft.shared.iter().any(|it| it.kind() == Kind::Claim && it.name() == *name);
+        let external = self.existing.iter().filter(|object| claims::is_external(object)).map(Object::name);
+        found.extend(external.filter(is_owned).map(|name| {
+            format!("no longer declares the volume {name} external, so removing the application can delete its data")
+        }));
+    }
 }
 
 /// Prints the consequences, and on a terminal asks whether to proceed.
@@ -161,12 +170,16 @@ mod tests {
 
     fn consequences(old: &str, new: &str, removes_orphans: bool) -> String {
         let convert = |services: &str| {
-            let file = format!("{{services: {{{services}}}, volumes: {{data: {{}}}}}}");
+            let file = format!("{{services: {{{services}}}, volumes: {{data: {{}}, shared: {{}}}}}}");
             let project = project(&[("compose.yaml", &file)], &Options::default(), &[]).unwrap();
             let manifests = translate(&project, &Target { salt: Some("salt".into()), ..Target::default() }).unwrap();
             (project, manifests)
         };
-        let (existing, (project, draft)) = (Vec::from_iter(convert(old).1.objects().cloned()), convert(new));
+        let mark = |object: &Object| match object.name() {
+            "shared" => object.annotated(names::EXTERNAL, "true").unwrap(),
+            _ => object.clone(),
+        };
+        let (existing, (project, draft)) = (Vec::from_iter(convert(old).1.objects().map(mark)), convert(new));
         let (project, draft, existing) = (&project, &draft, &existing[..]);
         let review = Review {
             project,
@@ -194,6 +207,7 @@ mod tests {
             ("environment: [A=1]", "", "removes the variables A of web"),
             ("volumes: ['data:/a']", "volumes: ['data:/b']", ""),
             ("volumes: ['data:/a']", "volumes: [/a]", "no longer uses the volume data"),
+            ("volumes: ['shared:/a']", "volumes: ['shared:/a']", "no longer declares the volume shared external"),
         ] {
             assert_eq!(consequences(&web(old), &web(new), false), expected, "{old} to {new}");
         }
