@@ -272,6 +272,17 @@ fn a_worker_joins_without_any_pod_being_recreated() {
 }
 
 #[test]
+fn a_released_client_deletes_no_setting_of_an_application() {
+    let Some(released) = releases::binary(THIRD) else { return };
+    crate::ingress::check(1, |lan| {
+        lan.start(&[])?;
+        fs::write(lan.server().dir().join("root.crt"), "")?;
+        std::os::unix::fs::symlink(released, lan.outside.dir().join("released"))?;
+        crate::ingress::deploy::run_on(lan, "released")
+    });
+}
+
+#[test]
 fn the_proxy_of_a_released_worker_follows_the_routes_of_an_upgraded_server() {
     check(&[SECOND], |upgrade, server| {
         let (outside, worker) = (&upgrade.lan.outside, &upgrade.lan.hosts[1]);

@@ -114,7 +114,7 @@ fn run_script(name: &str, has_acme: bool) {
     });
 }
 
-fn run_on(lan: &Lan, name: &str) -> anyhow::Result<()> {
+pub(crate) fn run_on(lan: &Lan, name: &str) -> anyhow::Result<()> {
     let server = lan.server();
     server.import("v1")?;
     let script = format!("{}/scripts/deploy/{name}.sh", env!("CARGO_MANIFEST_DIR"));

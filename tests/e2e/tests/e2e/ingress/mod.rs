@@ -1,7 +1,7 @@
 //! The ingress proxy on real clusters.
 
 mod acme;
-mod deploy;
+pub(crate) mod deploy;
 mod differential;
 mod early_responses;
 pub(crate) mod gateway;
