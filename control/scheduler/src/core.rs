@@ -106,18 +106,11 @@ impl Core {
 
     /// Updates a pod; `None` if it was deleted or has terminated.
     pub(crate) fn set_pod(&mut self, key: &Key, pod: Option<PodInfo>, now: Timestamp) {
-        let Some(mut pod) = pod else {
-            self.queue.remove(key);
-            self.binding.remove(key);
-            self.preempting.remove(key);
-            let dropped = self.cache.nominated.remove(key);
-            self.dropped_nomination(dropped, "", now);
-            if let Some(removed) = self.cache.remove_pod(key) {
-                self.notify(&ClusterEvent::PodRemoved(&removed), now);
-                self.end_preemptions(now);
-            }
-            return;
-        };
+        let Some(mut pod) = pod else { return self.remove_pod(key, now) };
+        // Changes are coalesced, so the only sign of a deletion may be another pod with the same name.
+        if self.cache.contradicts(&pod) || self.queue.get(key).is_some_and(|queued| queued.pod.uid != pod.uid) {
+            self.remove_pod(key, now);
+        }
         self.interner.intern(&mut pod);
         let pod = Arc::new(pod);
         if !pod.node.is_empty() {
@@ -127,8 +120,6 @@ impl Core {
         if self.cache.is_assumed(&pod) {
             return;
         }
-        // The cache may still hold a previous pod with this name.
-        self.cache.remove_pod(key);
         if !self.is_responsible_for(&pod) {
             self.queue.remove(key);
             let dropped = self.cache.nominated.remove(key);
@@ -137,12 +128,24 @@ impl Core {
         }
         // Adopt a nomination from the status only for a new pod, such as after a restart. Afterwards the cache is more
         // current than the status.
-        if !pod.nominated.is_empty() && !self.queue.contains(key) {
+        if !pod.nominated.is_empty() && self.queue.get(key).is_none() {
             let dropped = self.cache.nominated.set(&pod, &pod.nominated);
             self.dropped_nomination(dropped, "", now);
         }
         self.cache.nominated.update(&pod);
         self.queue.set(&pod, now);
+    }
+
+    fn remove_pod(&mut self, key: &Key, now: Timestamp) {
+        self.queue.remove(key);
+        self.binding.remove(key);
+        self.preempting.remove(key);
+        let dropped = self.cache.nominated.remove(key);
+        self.dropped_nomination(dropped, "", now);
+        if let Some(removed) = self.cache.remove_pod(key) {
+            self.notify(&ClusterEvent::PodRemoved(&removed), now);
+            self.end_preemptions(now);
+        }
     }
 
     fn set_assigned(&mut self, pod: &Arc<PodInfo>, now: Timestamp) {
@@ -152,7 +155,7 @@ impl Core {
         let dropped = self.cache.nominated.remove(&pod.key);
         let old = self.cache.set_pod(Arc::clone(pod));
         self.dropped_nomination(dropped, &pod.node, now);
-        let Some(old) = old.filter(|old| old.uid == pod.uid) else {
+        let Some(old) = old else {
             self.notify(&ClusterEvent::PodAdded(pod), now);
             return;
         };
@@ -368,7 +371,9 @@ impl Core {
             }
         }
         let key = &placement.pod.key;
-        let entry = self.binding.remove(key).filter(|entry| entry.pod.uid == placement.pod.uid);
+        // A successor with the same name may be binding by now.
+        let is_own = self.binding.get(key).is_some_and(|entry| entry.pod.uid == placement.pod.uid);
+        let entry = is_own.then(|| self.binding.remove(key)).flatten();
         if succeeded {
             return;
         }

@@ -95,16 +95,14 @@ impl Queue {
         }
     }
 
-    /// Whether the pod is in the queue.
-    pub(crate) fn contains(&self, key: &Key) -> bool {
-        self.ids.contains_key(key)
+    pub(crate) fn get(&self, key: &Key) -> Option<&Entry> {
+        self.entries.get(self.ids.get(key)?)
     }
 
     /// Whether the pod is unschedulable and waiting for an event.
     #[cfg(test)]
     pub(crate) fn is_unschedulable(&self, key: &Key) -> bool {
-        let entry = self.ids.get(key).and_then(|number| self.entries.get(number));
-        entry.is_some_and(|entry| matches!(entry.state, QueueState::Unschedulable(_)))
+        self.get(key).is_some_and(|entry| matches!(entry.state, QueueState::Unschedulable(_)))
     }
 
     /// Removes and returns the next pod to schedule.

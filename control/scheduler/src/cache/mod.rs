@@ -135,6 +135,14 @@ impl Cache {
         self.pods.get(&pod.key).is_some_and(|placed| placed.assumed && placed.pod.uid == pod.uid)
     }
 
+    /// Whether the cache has another pod with this name, or has this one on a node where it is not.
+    pub(crate) fn contradicts(&self, pod: &PodInfo) -> bool {
+        self.pods.get(&pod.key).is_some_and(|placed| {
+            let is_being_bound = placed.assumed && pod.node.is_empty();
+            placed.pod.uid != pod.uid || (placed.pod.node != pod.node && !is_being_bound)
+        })
+    }
+
     /// Forgets an assumed pod. Does nothing if its binding has been observed.
     pub(crate) fn forget(&mut self, pod: &PodInfo) {
         if self.is_assumed(pod) {

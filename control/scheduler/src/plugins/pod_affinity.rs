@@ -185,7 +185,7 @@ impl Plugin for InterPodAffinity {
     }
 
     fn is_relevant(&self, change: &ClusterEvent<'_>) -> bool {
-        !matches!(change, ClusterEvent::Storage | ClusterEvent::Claim(_) | ClusterEvent::NodeDeleted(_))
+        !matches!(change, ClusterEvent::Storage | ClusterEvent::Claim(_))
     }
 
     fn should_requeue(&self, pod: &PodInfo, change: &ClusterEvent<'_>, cache: &Cache) -> bool {
@@ -198,12 +198,14 @@ impl Plugin for InterPodAffinity {
             ClusterEvent::PodAdded(other) => near.iter().any(|term| selects(term, other)),
             ClusterEvent::PodRemoved(other) => {
                 let theirs = other.terms.as_deref().map_or(&[][..], |terms| &terms.anti_affinity);
-                apart.iter().any(|term| selects(term, other)) || theirs.iter().any(|term| selects(term, pod))
+                // Once the last pod of a group has left, a pod that belongs to it may go anywhere.
+                near.iter().chain(apart).any(|term| selects(term, other))
+                    || theirs.iter().any(|term| selects(term, pod))
             }
             ClusterEvent::NodeAdded(node) => near.iter().all(|term| node.labels.get(term.topology).is_some()),
             ClusterEvent::NodeUpdated { old, new } => old.labels != new.labels,
-            ClusterEvent::Namespaces => true,
-            ClusterEvent::NodeDeleted(_) | ClusterEvent::Storage | ClusterEvent::Claim(_) => false,
+            ClusterEvent::Namespaces | ClusterEvent::NodeDeleted(_) => true,
+            ClusterEvent::Storage | ClusterEvent::Claim(_) => false,
         }
     }
 }

@@ -205,10 +205,8 @@ impl Plugin for PodTopologySpread {
             ClusterEvent::NodeAdded(node) | ClusterEvent::NodeDeleted(node) => {
                 strict.all(|constraint| node.labels.get(constraint.topology).is_some())
             }
-            ClusterEvent::NodeUpdated { old, new } => {
-                strict.any(|constraint| old.labels.get(constraint.topology) != new.labels.get(constraint.topology))
-                    || old.taints != new.taints
-            }
+            // Any label may decide whether the node counts, through the pod's node affinity.
+            ClusterEvent::NodeUpdated { old, new } => old.labels != new.labels || old.taints != new.taints,
             ClusterEvent::Storage | ClusterEvent::Claim(_) | ClusterEvent::Namespaces => false,
         }
     }

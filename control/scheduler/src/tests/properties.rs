@@ -1,5 +1,5 @@
 //! Property tests: after any sequence of updates, the cache yields the same decisions as one built from the final
-//! state.
+//! state, and no pod waits that fits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,9 +49,9 @@ fn any_node() -> impl Strategy<Value = (u8, Value)> {
 }
 
 fn any_spec() -> impl Strategy<Value = Value> {
-    (0..3_u8, 0..3_u8, 0..7_u8, 0..3_i32, any::<bool>()).prop_map(|(app, cpu, kind, priority, tolerates)| {
+    (0..3_u8, 0..3_u8, 0..8_u8, 0..3_i32, any::<bool>()).prop_map(|(app, cpu, kind, priority, tolerates)| {
         let topology = if cpu == 0 { "kubernetes.io/hostname" } else { "topology.kubernetes.io/zone" };
-        let selector = json!({"matchLabels": {"app": format!("app-{}", (app + 1) % 3)}});
+        let selector = json!({"matchLabels": {"app": format!("app-{}", (app + u8::from(kind != 6)) % 3)}});
         let term = json!({"topologyKey": topology, "labelSelector": selector});
         let mut spec = json!({
             "labels": {"app": format!("app-{app}")}, "priority": priority,
@@ -66,7 +66,7 @@ fn any_spec() -> impl Strategy<Value = Value> {
         let taints = if tolerates { "Honor" } else { "Ignore" };
         match kind {
             0 => spec["affinity"] = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}),
-            1 => spec["affinity"] = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}),
+            1 | 6 => spec["affinity"] = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}),
             2 => spec["affinity"] = json!({"podAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 7, "podAffinityTerm": term}]}}),
             3 => spec["topologySpreadConstraints"] = json!([{"topologyKey": topology, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "nodeTaintsPolicy": taints, "labelSelector": selector}]),
             4 => spec["topologySpreadConstraints"] = json!([{"topologyKey": topology, "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector}]),
@@ -79,8 +79,9 @@ fn any_spec() -> impl Strategy<Value = Value> {
 
 fn any_placed() -> impl Strategy<Value = (u8, Value)> {
     (0..12_u8, 0..6_u8, any_spec(), any::<bool>()).prop_map(|(number, node, spec, terminating)| {
+        let immutable = hashed(&json!([spec["affinity"], spec["containers"][0]["ports"]]).to_string());
         let mut object = pod(&format!("pod-{number}"), spec);
-        object["metadata"]["uid"] = format!("{number}-{node}").into();
+        object["metadata"]["uid"] = format!("{number}-{node}-{immutable}").into();
         object["spec"]["nodeName"] = node_name(node).into();
         if terminating && number < 3 {
             object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -225,6 +226,21 @@ proptest! {
             fresh.core.start = 0;
             world.core.start = 0;
             prop_assert_eq!(world.try_pod(spec.clone()), fresh.try_pod(spec));
+        }
+    }
+
+    #[test]
+    fn no_pod_waits_for_the_periodic_retry(steps in prop::collection::vec(any_step(), 1..50)) {
+        let mut model = Model::new();
+        for (number, step) in steps.into_iter().enumerate() {
+            if let Some(mut spec) = model.apply(step) {
+                spec["preemptionPolicy"] = "Never".into();
+                model.world.pod(&pod(&format!("waiting-{number}"), spec));
+            }
+            model.world.decide_all();
+            model.world.advance(600);
+            let late = model.world.decide_all();
+            prop_assert!(!late.contains(" -> "), "{}", late);
         }
     }
 

@@ -40,6 +40,16 @@ fn requeues(spec: Value, prepare: impl Fn(&mut World), change: impl Fn(&mut Worl
 }
 
 #[test]
+fn a_pod_that_is_replaced_under_its_name_frees_its_node() {
+    for node in ["", "a", "b"] {
+        let mut successor = pod("db-0", json!({"schedulingGates": [{"name": "example.com/wait"}]}));
+        successor["metadata"]["uid"] = "new".into();
+        let busy = |world: &mut World| world.placed("a", pod("db-0", requesting("3")));
+        assert!(requeues(requesting("2"), busy, |world| world.placed(node, successor.clone())), "on {node:?}");
+    }
+}
+
+#[test]
 fn only_helpful_events_requeue_pods() {
     let nothing = |_: &mut World| {};
     let small = |world: &mut World| world.node(&node("b", "1"));
@@ -106,6 +116,24 @@ fn spec_change_requeues_but_status_change_does_not() {
     big["spec"] = pod("big", requesting("1"))["spec"].clone();
     world.pod(&big);
     assert_eq!(world.decide_all(), "big -> a");
+}
+
+#[test]
+fn a_failed_binding_is_retried_after_that_of_a_predecessor_has_ended() {
+    let mut world = World::new().nodes(&["a"], "1");
+    let placements = ["old", "new"].map(|uid| {
+        let mut object = pod("db-0", json!({}));
+        object["metadata"]["uid"] = uid.into();
+        world.pod(&object);
+        let Some(crate::core::Step::Bind(placement)) = world.core.next(world.now, 0) else { panic!("it fits") };
+        placement
+    });
+    let latest = crate::model::PodInfo::clone(&placements[1].pod);
+    for placement in &placements {
+        world.core.finish_binding(placement, false, Some(latest.clone()), world.now);
+    }
+    world.advance(1);
+    assert_eq!(world.decide_all(), "db-0 -> a");
 }
 
 #[test]
