@@ -44,27 +44,49 @@ impl Project {
         with_slashes(Path::new(path).strip_prefix(&self.directory).unwrap_or(Path::new(path)))
     }
 
-    /// Merges `env_file` into `environment`, and resolves the variables without a value.
-    pub(super) fn read_environment(&mut self, service: &mut Node) -> anyhow::Result<()> {
+    /// Returns the entries that this machine has for each `env_file` of a service, and forgets the variables that have
+    /// left one of these files for another.
+    pub(super) fn read_env_files(&mut self, service: &Node) -> anyhow::Result<Vec<Vec<Entry>>> {
+        let mut lists = Vec::new();
+        let (mut local, mut added) = (BTreeSet::new(), BTreeSet::new());
+        for file in service.items("env_file") {
+            let path = file.require("path")?;
+            let name = self.relative(path);
+            let earlier = self.memory.env_files.get(&name);
+            let is_optional = file.boolean("required") == Some(false) || earlier.is_some();
+            let is_read = !self.is_restored && (!is_optional || Path::new(path).exists());
+            let read = || dotenv::entries(&files::open(Path::new(path), file)?, file.text("format") == Some("raw"));
+            let entries = is_read.then(read).transpose()?;
+            let known: BTreeSet<&String> = earlier.into_iter().flatten().map(|(name, _)| name).collect();
+            let names = entries.iter().flatten().map(|entry| entry.name.clone());
+            added.extend(names.clone().filter(|name| !known.contains(name)));
+            local.extend(names);
+            lists.push((name, entries));
+        }
+        for (name, entries) in &lists {
+            let own: BTreeSet<&String> = entries.iter().flatten().map(|entry| &entry.name).collect();
+            // For a file that this machine lacks, the only sign of a move is that the variable is new in another.
+            let moved = if entries.is_some() { &local } else { &added };
+            if let Some(earlier) = self.memory.env_files.get_mut(name) {
+                earlier.retain(|(name, _)| own.contains(name) || !moved.contains(name));
+            }
+        }
+        Ok(lists.into_iter().map(|(_, entries)| entries.unwrap_or_default()).collect())
+    }
+
+    /// Merges `env_file` into `environment`, and resolves the variables without a value. `lists` is the service's result
+    /// of [`Self::read_env_files`], which must have run for all services, since they can share a file.
+    pub(super) fn merge_environment(&mut self, service: &mut Node, lists: Vec<Vec<Entry>>) -> anyhow::Result<()> {
         for (path, key) in [("environment", "environment"), ("build.args", "build")] {
             let inherited = service.entries(path).into_iter().filter(|(_, value)| value.get("").is_none());
             self.uses.extend(inherited.map(|(name, _)| (name.to_owned(), key.to_owned())));
         }
         files::inherit(service.child_mut("environment"), &self.variables)?;
         files::inherit(service.child_mut("build").and_then(|build| build.child_mut("args")), &self.variables)?;
-        let mut lists = Vec::new();
-        for file in service.items("env_file") {
-            let path = file.require("path")?;
-            let name = self.relative(path);
-            let is_optional = file.boolean("required") == Some(false) || self.memory.env_files.contains_key(&name);
-            let is_read = !self.is_restored && (!is_optional || Path::new(path).exists());
-            let read = || dotenv::entries(&files::open(Path::new(path), file)?, file.text("format") == Some("raw"));
-            lists.push((file, name, if is_read { read()? } else { Vec::new() }));
-        }
-        // A variable may have moved to another of the service's files.
-        let local: BTreeSet<String> = lists.iter().flat_map(|(.., all)| all).map(|entry| entry.name.clone()).collect();
         let mut all = Vec::new();
-        for (file, name, read) in lists {
+        for (file, read) in service.items("env_file").iter().zip(lists) {
+            let name = self.relative(file.require("path")?);
+            let local: BTreeSet<&String> = read.iter().map(|entry| &entry.name).collect();
             let earlier = self.memory.env_files.remove(&name).unwrap_or_default();
             let kept = earlier.into_iter().filter(|(name, _)| !local.contains(name));
             let mut entries =

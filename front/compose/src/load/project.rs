@@ -73,7 +73,10 @@ impl Project {
         references::add_dependencies(&mut defined)?;
         let order = select(&defined, &self.profiles, selection)?;
         let mut services = self.root.with_fields(&[]);
-        for (name, definition) in defined.iter_mut().filter(|(name, _)| order.contains(name)) {
+        let selected = Vec::from_iter(defined.iter_mut().filter(|(name, _)| order.contains(name)));
+        let env_files: Vec<_> =
+            selected.iter().map(|(_, definition)| self.read_env_files(definition)).collect::<anyhow::Result<_>>()?;
+        for ((name, definition), lists) in selected.into_iter().zip(env_files) {
             if ["image", "build", "provider"].iter().all(|key| definition.get(key).is_none()) {
                 return Err(definition.error(format!("service {name} has neither an image nor a build context")));
             }
@@ -84,7 +87,7 @@ impl Project {
             if let Some(dependencies) = service.child_mut("depends_on").and_then(Node::map_mut) {
                 dependencies.retain(|name, _| order.contains(name));
             }
-            self.read_environment(&mut service)?;
+            self.merge_environment(&mut service, lists)?;
             services.insert(name, service);
         }
         let root = &mut self.root;

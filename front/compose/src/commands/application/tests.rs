@@ -220,3 +220,26 @@ fn a_preview_shares_nothing_with_production() {
     let error = deploy(&mut application, &[("compose.yaml", &file.replace("false", "true"))], options).err().unwrap();
     assert!(error.to_string().contains("cannot write to an external volume"), "{error}");
 }
+
+#[test]
+fn a_stored_release_has_the_variables_of_its_deployment_after_one_has_moved_to_another_file() {
+    let compose = (
+        "compose.yaml",
+        "services: {a: {image: i, env_file: all, x-corten-ingress: a.test:80}, b: {image: i, env_file: [all, own]}}",
+    );
+    let mut application = Application::new();
+    deploy(&mut application, &[compose, ("all", "KEY=old"), ("own", "")], "").unwrap();
+    let deployed = deploy(&mut application, &[compose, ("all", ""), ("own", "KEY=new")], "").unwrap();
+    assert_eq!([variables(&deployed), variables(&restore(&application))], ["a() b(KEY=new)"; 2]);
+}
+
+#[test]
+fn a_file_that_a_machine_lacks_still_overrides_the_defaults() {
+    let service = "{image: i, env_file: [defaults, secrets]";
+    let text = format!("services: {{a: {service}, x-corten-ingress: a.test:80}}, b: {service}}}}}");
+    let tracked = [("compose.yaml", text.as_str()), ("defaults", "KEY=dev")];
+    let mut application = Application::new();
+    deploy(&mut application, &[tracked[0], tracked[1], ("secrets", "KEY=real")], "").unwrap();
+    let deployed = deploy(&mut application, &tracked, "").unwrap();
+    assert_eq!([variables(&deployed), variables(&restore(&application))], ["a(KEY=real) b(KEY=real)"; 2]);
+}
